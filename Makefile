@@ -12,12 +12,12 @@ THREE_BY_THREE := --numprocesses 3 --dist worksteal
 FILE_BY_FILE := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
 unexport PYTHONDONTWRITEBYTECODE
-UNITS := tests/house tests/unit
+UNITS := tests/repository tests/unit
 PARTS := tests/integration tests/properties tests/simulation tests/fuzz
 IN_THE_LAB := tests/e2e tests/interop tests/networks
 # The long everyday table restarts dozens of Pods at once. Beside two more labs, kube-proxy falls further behind than speakers wait.
 AFTER_OTHER_LABS := $(if $(filter 1,$(METALLB_LONG_TESTS)),tests/e2e/everyday/test_table.py)
-# The jobs of `make test` and `make test-system`, in the order in which they start. tests/tiers.py says which tests they get.
+# The jobs of `make test` and `make test-system`, in the order in which they start. tests/support/tiers.py says which tests they get.
 CORE_JOBS := core-lab core-parts core-units lint
 SYSTEM_JOBS := system-cluster system-code system-kernel system-lab
 SET_UP := set-up-image set-up-python set-up-demo set-up-demo-bgp set-up set-up-cluster set-up-core set-up-cluster-tests set-up-tests

@@ -1,7 +1,7 @@
 """The reasons of all Events that the controller and speakers emit; the source of the reference page.
 
 Users and tools filter Events by reason, so a reason never changes its meaning. Lowercase reasons are MetalLB's.
-tests/house/test_reference.py fails if the source uses a reason that is missing here.
+tests/repository/test_reference.py fails if the source uses a reason that is missing here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The release's version and image name, from pyproject.toml. tests/house checks that manifests, chart and docs agree."""
+"""The release's version and image name, from pyproject.toml. tests/repository checks that manifests, chart and docs agree."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What all tests share: a test says what it needs of the machine, and is skipped with the remedy where that is missing.
 
-In CI it fails instead, unless what it lacks cannot be installed everywhere (tests/needs.py).
+In CI it fails instead, unless what it lacks cannot be installed everywhere (tests/support/needs.py).
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.entropy import deterministic_PRNG
 
 from lab.runtime.processes import GO_ENV
-from tests.needs import OFFERED, lacking
-from tests.outcomes import Outcomes
 from tests.parity.plugin import PAGES, Parity
-from tests.programs import everything_required
-from tests.tiers import CORE, SYSTEM, beyond_core, tier_of, turned_off
+from tests.support.needs import OFFERED, lacking
+from tests.support.outcomes import Outcomes
+from tests.support.programs import everything_required
+from tests.support.tiers import CORE, SYSTEM, beyond_core, tier_of, turned_off
 from tools.run_tests import OUTCOMES_VARIABLE
 
 # Seeded, so that a run can be repeated. The machine is shared: how long an example takes says nothing.
@@ -47,7 +47,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the markers and the plugins."""
-    config.addinivalue_line("markers", "tier(name): the tier of a test, if it is not that of its folder (tests/tiers.py)")
+    config.addinivalue_line(
+        "markers", "tier(name): the tier of a test, if it is not that of its folder (tests/support/tiers.py)"
+    )
     config.addinivalue_line("markers", "opt_in(requested, reason): the test runs only on request, as in `make test-all`")
     config.addinivalue_line("markers", "needs(*what): programs, files, or root, that the test cannot do without")
     config.addinivalue_line("markers", "parity(*titles): tests of MetalLB (tests/parity/titles.toml) that this one shows")
@@ -79,7 +81,9 @@ def pytest_runtest_setup(item: pytest.Function) -> None:
     if reason := turned_off(item):
         pytest.skip(reason)
     if tier_of(item) == CORE and (extras := beyond_core(item)):
-        pytest.fail(f"`make test` does not set up {', '.join(extras)}; mark this test `system` (tests/marks.py)", pytrace=False)
+        pytest.fail(
+            f"`make test` does not set up {', '.join(extras)}; mark this test `system` (tests/support/marks.py)", pytrace=False
+        )
     for what in (what for marker in item.iter_markers("offered") for what in marker.args):
         if not OFFERED[what]():
             pytest.skip(f"needs {what}")

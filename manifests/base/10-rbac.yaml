@@ -1,4 +1,4 @@
-# RBAC for the controller and the speakers. tests/house/test_rbac.py checks that no verb is missing or unused.
+# RBAC for the controller and the speakers. tests/repository/test_rbac.py checks that no verb is missing or unused.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: controller, namespace: metallb-system, labels: {app: metallb}}

@@ -16,10 +16,10 @@ from lab.cluster.testbed import apply_manifests
 from lab.supervision import cleanup
 from tests.cluster import existing_cluster
 from tests.cluster.speakers import logs, replace_speakers
-from tests.downloads import KUBERNETES
-from tests.house.manifests import RECOMMENDED
-from tests.isolation import host_network
-from tests.programs import skip_if_missing
+from tests.repository.manifests import RECOMMENDED
+from tests.support.downloads import KUBERNETES
+from tests.support.isolation import host_network
+from tests.support.programs import skip_if_missing
 
 PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "61f6d43a")
 CONFIGURATION = ("bgpadvertisements", "l2advertisements", "bgppeers", "bfdprofiles", "communities", "ipaddresspools")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from lab.cluster.relay import Listen, bind, relay
 from lab.paths import Paths
-from tests.isolation import PROCESS
+from tests.support.isolation import PROCESS
 
 STATE = os.environ.get("METALLB_CLUSTER")
 

@@ -19,7 +19,7 @@ from lab.network import netns
 from lab.waiting import wait_for
 from release.files import cached_dir
 from release.product import ROOT
-from tests.isolation import host_network
+from tests.support.isolation import host_network
 
 REGISTRY = "localhost:5000"
 BASE_IMAGE = "docker.io/library/debian:12-slim"

@@ -20,8 +20,8 @@ from lab.cluster.testbed import install_metallb
 from lab.waiting import wait_for
 from release.chart import CHART
 from speaker.layer2.defense import FOREIGN_AFTER_S
-from tests.marks import long
-from tests.programs import METALLB, NEWEST_METALLB
+from tests.support.marks import long
+from tests.support.programs import METALLB, NEWEST_METALLB
 
 pytestmark = [pytest.mark.needs("promtool"), pytest.mark.timeout(3600)]
 MONITORING = MANIFESTS / "components" / "prometheus"

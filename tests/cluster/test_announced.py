@@ -10,7 +10,7 @@ from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.cluster.services import create_service
-from tests.marks import long
+from tests.support.marks import long
 
 
 @pytest.fixture(autouse=True)

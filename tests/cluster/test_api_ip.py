@@ -10,9 +10,9 @@ from lab.api_ip.kubeadm import built
 from lab.cluster import images
 from lab.cluster.handle import MANIFESTS, WEB_MANIFEST
 from tests.cluster.kubeadm import IP, Administrator, eventually, steps
-from tests.isolation import host_network
-from tests.marks import long
-from tests.programs import skip_if_missing
+from tests.support.isolation import host_network
+from tests.support.marks import long
+from tests.support.programs import skip_if_missing
 
 VERSION_0_6 = "6623d3ac"
 

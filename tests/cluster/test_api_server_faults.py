@@ -13,7 +13,7 @@ from lab.clients.kubectl import CommandError
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.network.topology import API_PORT, CONTROL_PLANE
 from lab.waiting import wait_for
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = long
 SECOND_PORT = API_PORT + 1

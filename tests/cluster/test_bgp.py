@@ -15,7 +15,7 @@ from lab.waiting import until, wait_for
 from tests.cluster.recommended_peer import assert_no_route_changes, follow_the_manual
 from tests.cluster.service_vlan import ROUTER_IP, annotate, service_vlan
 from tests.cluster.services import create_service
-from tests.marks import long, recommended
+from tests.support.marks import long, recommended
 
 pytestmark = pytest.mark.needs("vtysh", "bird")
 

@@ -29,7 +29,7 @@ from tests.cluster.steering import (
     wait_until_all_succeed,
     wait_until_idle,
 )
-from tests.marks import long, recommended
+from tests.support.marks import long, recommended
 
 pytestmark = pytest.mark.usefixtures("no_steering_errors")
 ANNOTATED = {DIRECT_RETURN: "true"}

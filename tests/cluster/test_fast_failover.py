@@ -19,8 +19,8 @@ from lab.waiting import wait_for
 from speaker.failover.selection import ANNOTATION
 from tests.cluster.services import owner_of, unbroken_connections
 from tests.cluster.speakers import MARK, logs, marked
-from tests.marks import long
-from tests.programs import skip_if_missing
+from tests.support.marks import long
+from tests.support.programs import skip_if_missing
 
 pytestmark = pytest.mark.components("fast-failover")
 ROLE = f"--filename={MANIFESTS}/components/fast-failover/role.yaml"

@@ -28,8 +28,8 @@ from lab.waiting import wait_for
 from release.product import product
 from tests.cluster.metallb_chart import frr_k8s_objects, stand_in
 from tests.cluster.services import create_service
-from tests.marks import long
-from tests.programs import METALLB, NEWEST_METALLB
+from tests.support.marks import long
+from tests.support.programs import METALLB, NEWEST_METALLB
 
 pytestmark = [
     long,

@@ -22,8 +22,8 @@ from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
 from lab.routers.model import Bfd, Kind, Neighbor, Router
 from lab.waiting import wait_for
 from tests.cluster.services import create_service, resolve
-from tests.marks import long
-from tests.programs import METALLB, NEWEST_METALLB
+from tests.support.marks import long
+from tests.support.programs import METALLB, NEWEST_METALLB
 
 pytestmark = [
     long,

@@ -2,7 +2,7 @@
 
 from lab.cluster import handovers
 from lab.cluster.handle import Cluster
-from tests.marks import long
+from tests.support.marks import long
 
 
 @long

@@ -1,7 +1,7 @@
 """Helm upgrades to this chart and back on a real cluster, as a client with a cold ARP cache sees them.
 
 MetalLB's chart is a stand-in, unless METALLB_RELEASE names a directory with its `chart` and its image archives (*.tar). The
-stand-in runs MetalLB's own programs where tests/programs.py has them, and else ours.
+stand-in runs MetalLB's own programs where tests/support/programs.py has them, and else ours.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from lab.waiting import wait_for
 from release.chart import CHART
 from release.product import product
 from tests.cluster.metallb_chart import stand_in
-from tests.marks import LONG, upgrade
-from tests.programs import METALLB, NEWEST_METALLB
+from tests.support.marks import LONG, upgrade
+from tests.support.programs import METALLB, NEWEST_METALLB
 
 RATE = 50
 FAILURES_MAX = RATE // 2

@@ -7,7 +7,7 @@ from lab.cluster.handle import Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
-from tests.marks import long
+from tests.support.marks import long
 
 
 @long

@@ -9,8 +9,8 @@ from lab.faults.model import Kill
 from lab.waiting import wait_for
 from tests.cluster.services import health, owner_of, resolve
 from tests.cluster.speakers import logs
-from tests.marks import long
-from tests.programs import skip_if_missing
+from tests.support.marks import long
+from tests.support.programs import skip_if_missing
 
 
 @long

@@ -19,7 +19,7 @@ from release.product import ROOT, product
 from release.wheels import host_architecture
 from tests.cluster import registry
 from tests.cluster.registry import REGISTRY, Workstation
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [
     pytest.mark.needs("root", "podman", "docker-registry", "mmdebstrap"),

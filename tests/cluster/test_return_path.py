@@ -12,7 +12,7 @@ from speaker.decide.shares import DIRECT_RETURN
 from tests.cluster.service_vlan import FIREWALL, annotate, expose_in_vlan, service_vlan, vlan_owner
 from tests.cluster.services import unbroken_connections
 from tests.cluster.steering import connections, event
-from tests.marks import long, recommended
+from tests.support.marks import long, recommended
 
 
 def routing(cluster: Cluster) -> list[str]:

@@ -8,7 +8,7 @@ from lab.clients.kubectl import CommandError
 from lab.cluster.handle import Cluster
 from lab.waiting import wait_for
 from tests.networks.service_network import NIC, REMOTE_CLIENT, service_network
-from tests.programs import ROOT
+from tests.support.programs import ROOT
 
 INTERFACES = (ROOT / "docs/networks/interfaces.md").read_text(encoding="utf-8")
 UNDO = f"ip route flush via 192.0.2.1 dev {NIC} table all; ip route flush table 20; ip rule delete table 20; nft delete table inet return-path"

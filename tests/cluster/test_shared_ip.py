@@ -14,7 +14,7 @@ from lab.faults import model as faults
 from lab.waiting import wait_for
 from speaker.decide.election import elect
 from tests.cluster.services import DUAL_STACK_POOL, owner_of
-from tests.marks import long
+from tests.support.marks import long
 
 IP, IP6 = "192.168.20.200", "2001:db8:20::1000"
 HOSTNAME = "kubernetes.io/hostname"

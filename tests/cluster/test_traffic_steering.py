@@ -34,7 +34,7 @@ from tests.cluster.steering import (
     wait_until_all_succeed,
     wait_until_idle,
 )
-from tests.marks import long, recommended
+from tests.support.marks import long, recommended
 
 pytestmark = pytest.mark.usefixtures("no_steering_errors")
 alone = pytest.mark.components("traffic-steering")

@@ -31,9 +31,9 @@ from tests.cluster.services import unbroken_connections
 from tests.cluster.speakers import marked
 from tests.cluster.steering import connections, owner
 from tests.e2e.wire import questions
-from tests.house.manifests import RECOMMENDED
-from tests.isolation import host_network
-from tests.marks import upgrade
+from tests.repository.manifests import RECOMMENDED
+from tests.support.isolation import host_network
+from tests.support.marks import upgrade
 
 pytestmark = [upgrade, pytest.mark.installs]
 TARGETS = ("l2-local", "l2-cluster", "l2-elsewhere", "l2-third")

@@ -21,7 +21,7 @@ from lab.cluster.base_handle import Handle
 from lab.network.topology import Topology
 from lab.paths import Paths
 from lab.supervision.cleanup import leftovers
-from tests.programs import unpack_released
+from tests.support.programs import unpack_released
 
 ROOT = Path(__file__).parents[2]
 COMMAND_LIMIT_S = 500.0

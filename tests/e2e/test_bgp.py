@@ -34,7 +34,7 @@ from speaker.processes.spawner import CONFIGURATION
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import Installed, addresses, opened
 from tests.e2e.processes import exabgp_of, of_process
-from tests.marks import long
+from tests.support.marks import long
 
 parity = pytest.mark.parity
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from lab.paths import REPO_ROOT
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root")
 

@@ -14,7 +14,7 @@ import pytest
 
 from lab.chaos.plan import ROUND_S, plan
 from tests.e2e.conftest import ROOT, a_lab
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 

@@ -22,7 +22,7 @@ from lab.pods.cache import OTHER_PROXY_LABEL
 from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import HOME, Installed, install, opened
-from tests.marks import LONG
+from tests.support.marks import LONG
 
 KILLS = int(os.environ.get("KILLS", "4"))
 PRESENT = 500 if "KILLS" in os.environ or LONG else 60

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.e2e.conftest import a_lab
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [long, pytest.mark.needs("root", "nginx", "nft", "conntrack", "bird", "vtysh")]
 

@@ -28,8 +28,8 @@ from tests.e2e.conftest import ROOT, Lab
 from tests.e2e.wire import Path as Way
 from tests.e2e.wire import path, questions, transfer
 from tests.e2e.workloads import a_deployment, a_service, clean, curl, page, until_ready, until_welcome
-from tests.marks import long
-from tests.patience import PATIENCE_S
+from tests.support.marks import long
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 

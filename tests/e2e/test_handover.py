@@ -19,7 +19,7 @@ from lab.waiting import until
 from tests.e2e.conftest import COMMAND_LIMIT_S, ROOT, Lab
 from tests.e2e.owners import until_healthy
 from tests.e2e.stages import a_stage
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 

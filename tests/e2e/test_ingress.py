@@ -17,7 +17,7 @@ from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
 from tests.e2e.installed import clear, install
 from tests.e2e.workloads import ask_udp, curl
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [
     pytest.mark.needs("root", "nginx", "/usr/lib/nginx/modules/ngx_stream_module.so", "nft"),

@@ -17,7 +17,7 @@ import yaml
 from release.manifest import combined_manifest
 from release.product import product
 from tests.e2e.pages import LAB, ROOT, Step, run, steps
-from tests.programs import METALLB
+from tests.support.programs import METALLB
 
 PAGE = ROOT / "docs" / "how-to" / "migrate-from-metallb.md"
 VERSION = "v0.16.2"

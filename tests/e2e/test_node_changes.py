@@ -13,8 +13,8 @@ from lab.scenarios.stage import Stage
 from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.owners import answering, owners, split
-from tests.marks import long
 from tests.networks.rack import ip
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root", "nginx", "nft")
 

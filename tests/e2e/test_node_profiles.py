@@ -28,7 +28,6 @@ from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
 from tests.e2e.conftest import running_lab
 from tests.e2e.doctor import an_object, checks
-from tests.marks import long
 from tests.networks.vlan_site import (
     GATEWAY_HOST,
     GATEWAYS,
@@ -42,6 +41,7 @@ from tests.networks.vlan_site import (
     in_vlan,
     pod_ips,
 )
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root", "nft", "iptables")
 LOCAL, CLUSTER = in_vlan(21), in_vlan(20)

@@ -21,7 +21,7 @@ from lab.waiting import until
 from tests.e2e.arp_capture import a_capture, catch_up
 from tests.e2e.conftest import Lab
 from tests.e2e.owners import ALL, SERVICES, answering, owners, split, until_answered_by
-from tests.marks import LONG
+from tests.support.marks import LONG
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 

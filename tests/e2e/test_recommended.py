@@ -24,7 +24,7 @@ from speaker.failover.marker import CONDITION_REASON
 from tests.e2e.conftest import Lab, running_lab
 from tests.e2e.doctor import checks
 from tests.e2e.owners import until_healthy
-from tests.marks import core, system
+from tests.support.marks import core, system
 
 pytestmark = [core, pytest.mark.needs("root", "nginx", "nft", "conntrack", "curl")]
 

@@ -1,7 +1,7 @@
 """Speakers are replaced node by node by those of another program and back: every address has one owner, at every step.
 
 The other programs are the first release of metallb-py, and MetalLB's own speakers before and since it makes the gossip's key
-otherwise (tests/programs.py says where they come from). Who owns an address is asked on the wire. While a speaker is replaced its
+otherwise (tests/support/programs.py says where they come from). Who owns an address is asked on the wire. While a speaker is replaced its
 addresses may be without an answer for a moment; what counts is that after each step there is one answer, and that it stays so.
 """
 
@@ -25,8 +25,8 @@ from lab.waiting import until
 from tests.e2e.conftest import Lab
 from tests.e2e.stages import a_stage
 from tests.e2e.wire import questions
-from tests.marks import LONG
-from tests.programs import METALLB, unpack_released
+from tests.support.marks import LONG
+from tests.support.programs import METALLB, unpack_released
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft"), pytest.mark.timeout(900)]
 with_metallb = pytest.mark.opt_in(LONG or METALLB.offered(), reason="set METALLB_LONG_TESTS=1 or METALLB_PROGRAMS")

@@ -23,8 +23,8 @@ from lab.waiting import until, wait_for
 from tests.e2e.arp_capture import Frame, a_capture, ask, catch_up
 from tests.e2e.conftest import Lab, a_lab
 from tests.e2e.stages import a_stage, addresses, good_answers, once_possible
-from tests.marks import LONG, long
-from tests.patience import PATIENCE_S
+from tests.support.marks import LONG, long
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 

@@ -26,8 +26,8 @@ from config.rules import ELECTION
 from kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
 from lab.waiting import until
 from tests.e2e.processes import ip
-from tests.marks import LONG
-from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
+from tests.support.marks import LONG
+from tests.support.speaker_cluster import NAMESPACE, Cluster, a_cluster
 
 pytestmark = pytest.mark.needs("root")
 

@@ -13,8 +13,8 @@ from lab.supervision.cleanup import leftovers
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab, a_lab
 from tests.e2e.workloads import a_service
-from tests.marks import long
-from tests.patience import PATIENCE_S
+from tests.support.marks import long
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
 

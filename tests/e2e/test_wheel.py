@@ -16,8 +16,8 @@ import pytest
 from lab.paths import Paths
 from lab.supervision.cleanup import leftovers
 from tests.e2e.pages import ROOT
-from tests.isolation import host_network
-from tests.marks import long
+from tests.support.isolation import host_network
+from tests.support.marks import long
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "conntrack")]
 OURS = {

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 from lab.network.setns import inside
 from lab.network.topology import Machine, Topology
 from lab.traffic import ETH_P_ARP, read_arp
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 SO_RCVBUFFORCE = 33  # linux/asm-generic/socket.h
 _NUMBER = struct.Struct("!Id")

@@ -11,7 +11,7 @@ import pytest
 from lab.network.setns import inside
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 AGNHOST = "registry.k8s.io/e2e-test-images/agnhost:2.47"
 

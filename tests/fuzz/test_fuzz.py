@@ -12,7 +12,7 @@ import pytest
 from memberlist.errors import WireError
 from tests.fuzz.__main__ import main
 from tests.fuzz.targets import Corpus, Readers
-from tests.marks import LONG, long
+from tests.support.marks import LONG, long
 
 COUNT = 25_000 if LONG else 8_000
 TRACED = COUNT // 8

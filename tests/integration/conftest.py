@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.idle_clock import pytest_asyncio_loop_factories
-from tests.patience import PATIENCE_S
+from tests.support.idle_clock import pytest_asyncio_loop_factories
+from tests.support.patience import PATIENCE_S
 
 __all__ = ["pytest_asyncio_loop_factories"]
 

@@ -12,8 +12,8 @@ import yaml
 
 from kube.objects import RawObject
 from kube.resources import Resource
-from tests.api_servers import RBAC, rbac_in_force
-from tests.builders import NAMESPACE
+from tests.support.api_servers import RBAC, rbac_in_force
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 MANIFESTS = Path(__file__).parents[2] / "manifests"

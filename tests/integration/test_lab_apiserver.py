@@ -13,7 +13,7 @@ from pathlib import Path
 
 import aiohttp
 
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 MAPS = "/api/v1/namespaces/kube-system/configmaps"
 

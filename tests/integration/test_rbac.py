@@ -20,12 +20,12 @@ from speaker.decide.reason import Reason
 from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
-from tests.api_servers import client_of
-from tests.builders import NAMESPACE, addresses
 from tests.integration.permissions import tokens
-from tests.marks import core
-from tests.patience import PATIENCE_S
-from tests.ports import free_port
+from tests.support.api_servers import client_of
+from tests.support.builders import NAMESPACE, addresses
+from tests.support.marks import core
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 pytestmark = [core, pytest.mark.needs("root")]

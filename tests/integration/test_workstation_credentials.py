@@ -18,7 +18,7 @@ import yaml
 
 from kube.access import CredentialsError
 from kube.kubeconfig import read
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 ROOT_CA = trustme.CA()
 ISSUING_CA = ROOT_CA.create_child_ca()

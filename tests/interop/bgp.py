@@ -20,7 +20,7 @@ from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
 from speaker.processes.child import NOBODY, Spawner
 from speaker.processes.spawner import CONFIGURATION
 from tests.interop.peers import US
-from tests.wires import Lines, at_work
+from tests.support.wires import Lines, at_work
 
 
 def readable_by_nobody() -> bool:

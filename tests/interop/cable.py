@@ -17,7 +17,7 @@ from config.model import InterfaceName, IPAddress
 from lab.waiting import until
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.responder.engine import Engine
-from tests.wires import Lines
+from tests.support.wires import Lines
 
 PORT = InterfaceName("uplink")
 HERE = frozenset({PORT})

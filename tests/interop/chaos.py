@@ -26,9 +26,9 @@ from typing import Any, Final
 from lab.routers.model import Bfd, Kind, Neighbor, ReceivedRoute, Router
 from lab.routers.process import Daemon, started
 from speaker.decide.world import Service, TrafficPolicy
-from tests.builders_speaker import a_service
 from tests.interop.node import NAMESPACE, Speaker, speaking
 from tests.interop.peers import CABLES, US, run, wired
+from tests.support.builders_speaker import a_service
 
 ROUTER_AS, OUR_AS = 64513, 64512
 NAMESPACES: Final = {Kind(port): there for port, there, _, _ in CABLES}

@@ -22,8 +22,8 @@ import msgpack
 from lab.waiting import until
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, lan, profiles
 from memberlist.effects import MessageReceived
-from tests.patience import PATIENCE_S
-from tests.ports import free_port
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
 
 ROOT: Final = Path(__file__).parents[2]
 DELEGATE_VERSIONS: Final = (2, 5, 4)  # serf's own protocol on top of memberlist's; it refuses members that do not speak it.

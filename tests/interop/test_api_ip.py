@@ -24,7 +24,7 @@ from lab.network.topology import API_PORT, CLIENT
 from lab.paths import REPO_ROOT
 from lab.waiting import TIMEOUT_S, wait_for
 from tests.interop.readyz_server import ReadyzServer
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root", "ip")
 CA = trustme.CA()

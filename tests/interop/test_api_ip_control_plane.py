@@ -9,8 +9,8 @@ import pytest
 from lab.api_ip.control_planes import ControlPlanes
 from lab.api_ip.segment import built
 from lab.waiting import wait_for
-from tests.marks import long
-from tests.programs import skip_if_missing
+from tests.support.marks import long
+from tests.support.programs import skip_if_missing
 
 pytestmark = pytest.mark.needs("root", "ip")
 

@@ -21,7 +21,7 @@ from lab.routers.model import Kind, Router, RouterError
 from lab.routers.process import daemon
 from lab.waiting import until, wait_for
 from tests.interop.peers import BIRD_NS, FRR_NS, US, run, wired
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root", "vtysh", "bird")
 

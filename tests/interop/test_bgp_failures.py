@@ -18,7 +18,7 @@ from tests.interop.bfd_neighbors import watched, watching
 from tests.interop.bgp import Running, running
 from tests.interop.peers import BIRD_NS, FRR_NS, packet_loss
 from tests.interop.sessions import PATIENT_MULTIPLIER, Sessions, sessions
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 

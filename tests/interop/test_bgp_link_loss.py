@@ -19,8 +19,8 @@ from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, ROUTES, watched, wa
 from tests.interop.bgp import running
 from tests.interop.neighbors import table
 from tests.interop.peers import BIRD_NS, FRR_NS, GOBGP_NS, packet_loss, wired
-from tests.marks import LONG
-from tests.patience import PATIENCE_S
+from tests.support.marks import LONG
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 

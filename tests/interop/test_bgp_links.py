@@ -26,9 +26,9 @@ from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.health import ConnectResult
 from speaker.bgp.sessions.probe import probe
 from speaker.decide.world import Cluster, Node, TrafficPolicy
-from tests.builders_speaker import a_pool, a_service
 from tests.interop.bgp import Running, running
 from tests.interop.peers import FRR_NS, US, run, wired
+from tests.support.builders_speaker import a_pool, a_service
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird")]
 

@@ -22,10 +22,10 @@ from speaker.bgp.sessions.health import likely_cause
 from speaker.bgp.sessions.probe import probe
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.decide.world import TrafficPolicy
-from tests.builders_speaker import a_service
 from tests.interop.chaos import AGREEMENT_S
 from tests.interop.matrix import ADVERTISED, OUR_AS, ROUTER_AS, UNKNOWN, Matrix, ends, fabric, name_of, peers
 from tests.interop.peers import US, run
+from tests.support.builders_speaker import a_service
 
 pytestmark = [
     pytest.mark.needs("root", "vtysh", "bird", "gobgpd"),

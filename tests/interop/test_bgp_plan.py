@@ -22,10 +22,10 @@ from speaker.bgp.model import Prefix, Route
 from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
-from tests.builders_speaker import a_service
 from tests.interop.bgp import Running, running
 from tests.interop.peers import BIRD_NS, wired
-from tests.marks import core
+from tests.support.builders_speaker import a_service
+from tests.support.marks import core
 
 pytestmark = [core, pytest.mark.needs("root", "bird")]
 

@@ -20,7 +20,7 @@ from tests.interop.bgp import Running, running
 from tests.interop.neighbors import route, table
 from tests.interop.peers import BIRD_NS, CABLES, FRR_NS, US, packet_loss, run
 from tests.interop.sessions import PATIENT_MULTIPLIER, Sessions, sessions
-from tests.marks import LONG, long
+from tests.support.marks import LONG, long
 
 pytestmark = [pytest.mark.needs("root", "vtysh", "bird", "nft")]
 

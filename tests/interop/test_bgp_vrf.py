@@ -11,10 +11,10 @@ from lab.routers.model import Bfd, Kind, Neighbor, Router
 from lab.routers.process import started
 from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.session_metrics import SessionMetrics
-from tests.builders_speaker import a_service
 from tests.interop.node import speaking
 from tests.interop.peers import BIRD_NS, US, run, wired
-from tests.marks import long
+from tests.support.builders_speaker import a_service
+from tests.support.marks import long
 from tests.unit.speaker.bgp.objects import an_object
 
 pytestmark = [pytest.mark.needs("root", "bird"), pytest.mark.kernel("vrf")]

@@ -9,7 +9,7 @@ import pytest
 
 from cli.dashboard.server import DashboardServer
 from tests.interop.dashboard_clusters import a_cluster_with
-from tests.marks import long
+from tests.support.marks import long
 from tools.browser import Browser, chromium
 
 pytestmark = pytest.mark.offered("Chromium")

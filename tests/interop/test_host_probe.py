@@ -19,7 +19,7 @@ from speaker.failover import host_probe
 from speaker.failover.host_probe import HostProber
 from speaker.failover.host_sockets import PingSockets
 from speaker.failover.host_watch import HostState
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")
 

@@ -11,7 +11,7 @@ import pytest
 from lab.waiting import until
 from metallb_kernel.packets.ndp import solicited_node
 from tests.interop.cable import HERE, NOWHERE, PORT, SPEAKER_MAC, STRANGER_MAC, Wire, a_cable, ip
-from tests.marks import core
+from tests.support.marks import core
 
 pytestmark = [core, pytest.mark.needs("root")]
 

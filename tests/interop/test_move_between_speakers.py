@@ -24,7 +24,7 @@ from lab.waiting import until
 from speaker.decide.world import Link
 from speaker.layer2.responder.engine import Engine
 from tests.interop.cable import Tally, ip, namespaces
-from tests.wires import Lines
+from tests.support.wires import Lines
 
 pytestmark = pytest.mark.needs("root")
 

@@ -16,7 +16,7 @@ from lab.waiting import until
 from metallb_kernel.packets.sockets import PacketSocket
 from speaker.layer2.responder.ping import PingResponder
 from tests.interop.cable import HERE, a_cable
-from tests.wires import Lines
+from tests.support.wires import Lines
 
 pytestmark = pytest.mark.needs("root")
 

@@ -18,7 +18,7 @@ from lab.waiting import until, wait_for
 from speaker.bgp.peers import discovery
 from speaker.bgp.peers.router_watch import RouterWatch, _open_socket
 from tests.interop.cable import ip, namespaces
-from tests.wires import Lines
+from tests.support.wires import Lines
 
 pytestmark = pytest.mark.needs("root")
 

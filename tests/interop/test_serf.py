@@ -13,7 +13,7 @@ import pytest
 
 from lab.waiting import until
 from memberlist import Agent, Cause, Joined, Keyring, Left, MemberEvent, Suspected, lan, metallb_key
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 KEY = metallb_key(b"AAECAwQFBgcICQoLDA0ODw")
 OTHER_KEY = bytes(range(32))

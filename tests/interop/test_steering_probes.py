@@ -20,9 +20,9 @@ from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.neighbors import Neighbors
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import Port
-from tests.builders_speaker import a_config, a_pool, a_world, an_advertisement
 from tests.interop.steered import HOSTS, NODES, Network, ask, count, counted, inside, mac, nft, run
-from tests.wires import Lines, at_work
+from tests.support.builders_speaker import a_config, a_pool, a_world, an_advertisement
+from tests.support.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root", "nft")
 

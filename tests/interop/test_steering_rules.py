@@ -31,10 +31,10 @@ from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Policy, UdpBypass
 from speaker.steering.loading import support
-from tests import debian_releases
 from tests.interop.cable import ip, namespaces
 from tests.interop.steered import NODES, Network, ask, ask_udp, count, counted, inside, mac, name, nft, run
-from tests.marks import core, long
+from tests.support import debian_releases
+from tests.support.marks import core, long
 
 pytestmark = [core, pytest.mark.needs("root")]
 

@@ -14,7 +14,7 @@ from lab.network import namespaces, netns, topology
 from lab.observation import capture
 from lab.routers.model import Kind, Router
 from lab.routers.process import started
-from tests.programs import ROOT
+from tests.support.programs import ROOT
 
 pytestmark = pytest.mark.needs("root")
 

@@ -22,9 +22,9 @@ from speaker import settings
 from speaker.decide.world import Node
 from speaker.layer2.host.links import LinkWatch
 from speaker.return_path.runner import ReturnPaths
-from tests.builders_speaker import a_config, a_pool, a_world, an_advertisement
 from tests.networks.rack import CLIENT, NODE, POD, SWITCH, ip, sysctl
-from tests.wires import Lines, at_work
+from tests.support.builders_speaker import a_config, a_pool, a_world, an_advertisement
+from tests.support.wires import Lines, at_work
 
 STATEFUL = """table inet firewall {
   chain forward { type filter hook forward priority 0; fib saddr . iif oif missing drop; ct state invalid drop; }

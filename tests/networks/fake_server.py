@@ -1,4 +1,4 @@
-"""Serves tests/fake_api.py over HTTP. In the guest kernel a real API server does not become ready within minutes.
+"""Serves tests/support/fake_api.py over HTTP. In the guest kernel a real API server does not become ready within minutes.
 
 It authenticates nobody.
 """
@@ -14,9 +14,9 @@ from aiohttp import web
 
 from kube.client import KubeClient
 from lab.clients.kubeconfig import admin_credentials, write_kubeconfig
-from tests.fake_api import ApiError, FakeApi
-from tests.ports import free_port
-from tests.speaker_cluster import NAMESPACE, Cluster
+from tests.support.fake_api import ApiError, FakeApi
+from tests.support.ports import free_port
+from tests.support.speaker_cluster import NAMESPACE, Cluster
 
 
 @dataclass
@@ -57,7 +57,7 @@ def _refusal(error: ApiError) -> web.Response:
 
 @contextlib.asynccontextmanager
 async def fake_cluster(directory: Path) -> AsyncIterator[Cluster]:
-    """Like tests.speaker_cluster.a_cluster(): serve on a free loopback port while the body runs."""
+    """Like tests.support.speaker_cluster.a_cluster(): serve on a free loopback port while the body runs."""
     port = free_port()
     server = FakeServer(write_kubeconfig(directory, f"http://127.0.0.1:{port}", b"", "none"), FakeApi())
     runner = web.ServerRunner(web.Server(server.answer, handler_cancellation=True), shutdown_timeout=1)

@@ -19,7 +19,7 @@ from metallb_kernel.packets import arp, ndp
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.responder.engine import Engine
 from tests.interop.cable import Tally
-from tests.wires import Lines, at_work
+from tests.support.wires import Lines, at_work
 
 VIP4, VIP6 = VIPS = IPv4Address("192.0.2.200"), IPv6Address("2001:db8::200")
 CLIENT4, CLIENT6 = IPv4Address("192.0.2.3"), IPv6Address("2001:db8::3")

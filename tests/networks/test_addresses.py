@@ -12,7 +12,7 @@ from metallb_kernel.netlink.client import MESSAGES_PER_TURN
 from speaker.layer2.host.links import LinkWatch
 from tests.networks import rack
 from tests.networks.rack import MAC1, NODE, SWITCH, VIP4, ip
-from tests.wires import Lines, at_work
+from tests.support.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root")
 

@@ -13,9 +13,9 @@ from lab.api_ip.segment import built
 from lab.network.topology import API_PORT
 from lab.waiting import wait_for
 from tests.interop.readyz_server import ReadyzServer
-from tests.marks import long
 from tests.networks import profiles
 from tests.networks.vlan_site import NEIGHBOR, REMOTE, Site, in_vlan
+from tests.support.marks import long
 
 pytestmark = [long, pytest.mark.needs("root", "nft", "iptables")]
 ROWS = [

@@ -20,8 +20,8 @@ from speaker.layer2.host import strict_arp
 from tests.networks import rack
 from tests.networks.fake_server import fake_cluster
 from tests.networks.rack import CLIENT, MAC1, NODE, POD, SWITCH, VIP4, ip
-from tests.programs import skip_if_missing
-from tests.speaker_cluster import NAMESPACE
+from tests.support.programs import skip_if_missing
+from tests.support.speaker_cluster import NAMESPACE
 
 pytestmark = [pytest.mark.needs("root"), pytest.mark.kernel("ipvs")]
 

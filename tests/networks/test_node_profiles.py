@@ -13,7 +13,6 @@ from lab.network import netns, topology
 from lab.network.setns import inside
 from lab.waiting import until
 from metallb_kernel.packets import arp, sockets
-from tests.marks import long
 from tests.networks import profiles
 from tests.networks.dmz import nft, speaker
 from tests.networks.vlan_site import (
@@ -28,6 +27,7 @@ from tests.networks.vlan_site import (
     in_vlan,
     pod_ips,
 )
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root", "nft", "iptables")
 NEAR, FAR = in_vlan(20), in_vlan(21)

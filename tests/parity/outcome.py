@@ -1,6 +1,6 @@
 """The common part of pages that test runs write: titles, the tests for them, and their results.
 
-page.py and interop.py each define a Page; plugin.py updates them, and tests/house/test_parity.py checks that every title
+page.py and interop.py each define a Page; plugin.py updates them, and tests/repository/test_parity.py checks that every title
 has a test.
 """
 

@@ -32,8 +32,8 @@ from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
 from telemetry.tasks import restart_counter
-from tests.builders_speaker import a_link
-from tests.wires import Lines, Wires
+from tests.support.builders_speaker import a_link
+from tests.support.wires import Lines, Wires
 
 OWN = "metallb-system"
 Cluster = Mapping[str, Sequence[Mapping[str, Any]]]

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from controller.decide.world import FamilyPolicy
-from tests.builders import a_pool, a_service, addresses
+from tests.support.builders import a_pool, a_service, addresses
 from tests.unit.controller.planners import Site
 
 HISTORIES = int(os.environ.get("HISTORIES", "100"))

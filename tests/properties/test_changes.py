@@ -23,8 +23,8 @@ from config.model import EXCLUDE_LABEL, ServiceKey
 from config.rules import MAINTENANCE
 from kube.auth import Access, Credentials
 from kube.client import KubeClient
-from tests.marks import LONG
 from tests.properties.daemons import OWN, Controller, Node
+from tests.support.marks import LONG
 
 EXAMPLES = int(os.environ.get("EXAMPLES", "15" if LONG else "6"))
 SEED = int(os.environ.get("SEED", "1"))

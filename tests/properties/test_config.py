@@ -18,8 +18,8 @@ from config.rules import RangeIndex
 from config.selectors import compile_selector, matches
 from config.text import TextError
 from config.values import parse_range, show_range
-from tests.builders import a_pool_document, an_l2_document
-from tests.marks import LONG
+from tests.support.builders import a_pool_document, an_l2_document
+from tests.support.marks import LONG
 
 UNTIMED = settings(max_examples=100 if LONG else 40)
 

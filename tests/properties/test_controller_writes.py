@@ -19,8 +19,8 @@ from controller.decide.plan import Change, Outcome, Planner
 from controller.decide.sharing import conflict
 from controller.decide.world import NOTHING_RECORDED, Service
 from controller.decide.writes import Write
-from tests.builders import a_config, a_pool, a_service, a_use, addresses
-from tests.marks import LONG
+from tests.support.builders import a_config, a_pool, a_service, a_use, addresses
+from tests.support.marks import LONG
 
 UNTIMED = settings(max_examples=int(os.environ.get("EXAMPLES", "2000" if LONG else "400")))  # EXAMPLES=100000 is the long form.
 NAMES = ("a", "b", "c", "d")

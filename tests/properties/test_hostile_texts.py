@@ -27,9 +27,9 @@ from kube.auth import Access, Credentials
 from kube.client import KubeClient
 from kube.informer import Reflector
 from telemetry.log import configure
-from tests.marks import LONG
 from tests.properties import hostile
 from tests.properties.daemons import OWN, Cluster, Controller, Daemon, Node
+from tests.support.marks import LONG
 
 EXAMPLES = int(os.environ.get("EXAMPLES", "150" if LONG else "60"))
 SEED = int(os.environ.get("SEED", "1"))

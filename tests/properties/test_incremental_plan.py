@@ -17,10 +17,10 @@ from speaker.decide.plan import NAMED_MAX, decide
 from speaker.decide.world import Speakers
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores
-from tests.builders_speaker import a_link
-from tests.marks import LONG
+from tests.support.builders_speaker import a_link
+from tests.support.marks import LONG
+from tests.support.wires import Lines
 from tests.unit.speaker.objects import advertisement, endpoints, pool, service, view
-from tests.wires import Lines
 
 SPECS = [
     {},

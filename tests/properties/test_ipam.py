@@ -20,8 +20,8 @@ from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.sharing import Sharing, conflict
 from controller.decide.world import NO_NODES, NOTHING_RECORDED, FamilyPolicy, Nodes, Recorded, Service
-from tests.builders import a_config, a_pool, a_service, a_use, a_world, addresses
-from tests.marks import LONG
+from tests.support.builders import a_config, a_pool, a_service, a_use, a_world, addresses
+from tests.support.marks import LONG
 
 UNTIMED = settings(max_examples=int(os.environ.get("EXAMPLES", "200" if LONG else "60")))  # EXAMPLES=100000 is the long form.
 

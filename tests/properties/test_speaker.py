@@ -34,7 +34,7 @@ from speaker.layer2.responder.state_machine import (
     SetInterfaces,
     StopAnnouncing,
 )
-from tests.builders_speaker import (
+from tests.support.builders_speaker import (
     ETH0,
     ETH1,
     MAC,
@@ -45,7 +45,7 @@ from tests.builders_speaker import (
     an_advertisement,
     labelled,
 )
-from tests.marks import LONG
+from tests.support.marks import LONG
 from tests.unit.speaker.layer2.bpf_interpreter import run as run_filter
 
 FEW_WORLDS = settings(max_examples=100 if LONG else 30)
@@ -87,7 +87,7 @@ def test_winner_is_independent_of_the_hash_seed() -> None:
         "from ipaddress import ip_address\n"
         "from msgspec.structs import replace\n"
         "from speaker.decide.plan import decide\n"
-        "from tests.builders_speaker import a_service, a_world\n"
+        "from tests.support.builders_speaker import a_service, a_world\n"
         "web = a_service()\n"
         "world = a_world('a b c d e f', web)\n"
         "print([decide(web, replace(world, me=name)).ranking for name in 'abcdef'])\n"

@@ -15,7 +15,7 @@ from config.model import Election, IPAddress, NodeName
 from speaker.decide.plan import decide
 from speaker.decide.world import Cluster
 from speaker.gossip.sticky import StickyTable
-from tests.builders_speaker import a_config, a_service, a_world, an_advertisement
+from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement
 
 UNTIMED = settings(deadline=None, max_examples=40)  # No deadline: the host may be busy.
 NAMES = "abcd"

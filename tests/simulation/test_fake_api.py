@@ -10,10 +10,10 @@ from typing import Any
 from kube.client import KubeClient, PatchKind
 from kube.errors import KubeError
 from kube.resources import SERVICES
-from tests.api_servers import client_of, running_server
-from tests.builders import NAMESPACE, a_pool_document
-from tests.fake_api import ApiError, FakeApi, Json
-from tests.marks import system
+from tests.support.api_servers import client_of, running_server
+from tests.support.builders import NAMESPACE, a_pool_document
+from tests.support.fake_api import ApiError, FakeApi, Json
+from tests.support.marks import system
 
 pytestmark = system
 

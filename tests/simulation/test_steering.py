@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.marks import LONG, system
 from tests.simulation.scripts.connections import Connections
 from tests.simulation.scripts.controls import Controls, run, speaker_on
 from tests.simulation.scripts.owners import Owners, layout_with_homes
+from tests.support.marks import LONG, system
 
 SEEDS = range(6 if LONG else 1)
 """A seed also sets the number of nodes, from 2 to 4."""

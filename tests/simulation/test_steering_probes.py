@@ -10,12 +10,12 @@ from speaker.decide.health import Steers
 from speaker.steering.loading.kernel import BYPASSED
 from speaker.steering.probe.frames import Kind
 from speaker.steering.probe.path import PERIOD_S
-from tests.marks import system
 from tests.simulation.cluster.plan import FIRST, SECOND
 from tests.simulation.scripts.connections import Connections
 from tests.simulation.scripts.controls import run, speaker_on
 from tests.simulation.scripts.owners import Owners, layout_with_homes
 from tests.simulation.scripts.probe_filter import ProbeFilter
+from tests.support.marks import system
 
 ALL = {"n1", "n2", "n3"}
 

@@ -6,10 +6,10 @@ import os
 import pytest
 from msgspec.structs import replace
 
-from tests.marks import LONG, system
 from tests.simulation.cluster.plan import FIRST
 from tests.simulation.scripts.controls import run, speaker_on
 from tests.simulation.scripts.owners import Owners, layout_with_homes
+from tests.support.marks import LONG, system
 
 pytestmark = system
 

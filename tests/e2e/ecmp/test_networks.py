@@ -9,7 +9,7 @@ import pytest
 from tests.e2e.conftest import Lab, running_lab
 from tests.e2e.ecmp import network
 from tests.e2e.ecmp.site import OWN_IPS, EcmpSite
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [long, pytest.mark.needs("root", "nft", "conntrack", "bird")]
 

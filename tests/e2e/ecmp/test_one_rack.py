@@ -19,7 +19,7 @@ from tests.e2e.ecmp import network
 from tests.e2e.ecmp.site import ALL, OTHERS, OWN_IPS, SHARED_IP, VICTIM, EcmpSite
 from tests.e2e.everyday.oracle import PAUSE_S
 from tests.e2e.everyday.setups import HOLD_TIME_S
-from tests.marks import LONG, long
+from tests.support.marks import LONG, long
 
 pytestmark = pytest.mark.needs("root", "nft", "conntrack", "bird")
 

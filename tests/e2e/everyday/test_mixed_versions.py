@@ -33,7 +33,7 @@ from tests.e2e.everyday.setups import BGP, LAYER2, Setup
 from tests.e2e.everyday.site import OTHER, VICTIM, Site
 from tests.e2e.owners import answering, until_healthy
 from tests.e2e.wire import questions
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [
     long,

@@ -15,7 +15,7 @@ from tests.e2e.everyday import objects
 from tests.e2e.everyday.oracle import Event
 from tests.e2e.everyday.setups import BGP, BGP_RECOMMENDED, MAIL
 from tests.e2e.everyday.site import OTHER, VICTIM, Site
-from tests.marks import long
+from tests.support.marks import long
 
 pytestmark = [long, pytest.mark.needs("root", "nft", "bird", "vtysh")]
 

@@ -12,7 +12,7 @@ from tests.e2e.conftest import Lab, running_lab
 from tests.e2e.everyday import events
 from tests.e2e.everyday.setups import BGP, DIRECT_MODES, LAYER2, MODES
 from tests.e2e.everyday.site import SLOW_S, Site
-from tests.marks import LONG, long
+from tests.support.marks import LONG, long
 
 pytestmark = pytest.mark.needs("root", "nft", "conntrack", "curl", "bird", "vtysh")
 

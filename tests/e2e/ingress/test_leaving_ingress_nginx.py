@@ -13,8 +13,8 @@ from lab.cluster import binaries
 from lab.waiting import wait_for
 from tests.e2e.ingress.shop import Shop, failures, section
 from tests.e2e.pages import ROOT, Step
-from tests.marks import long
-from tests.programs import skip_if_missing
+from tests.support.marks import long
+from tests.support.programs import skip_if_missing
 
 pytestmark = pytest.mark.needs("root", "nft", "conntrack", "nginx", "curl")
 

@@ -13,8 +13,8 @@ from lab.scenarios import bgp_stage
 from lab.waiting import wait_for
 from tests.e2e.conftest import Lab
 from tests.e2e.ingress.shop import CONTROLLER, NAMESPACE, Shop, failures, section
-from tests.marks import long
-from tests.programs import unpack_released
+from tests.support.marks import long
+from tests.support.programs import unpack_released
 
 pytestmark = [
     pytest.mark.needs("root", "nft", "conntrack", "nginx", "bird", "vtysh"),

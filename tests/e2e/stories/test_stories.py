@@ -14,9 +14,9 @@ from tests.e2e.stories import losses, run
 from tests.e2e.stories.events import ONLY_SIMULATED
 from tests.e2e.stories.losses import Losses
 from tests.e2e.stories.run import Record
-from tests.marks import long
 from tests.simulation.cluster import run as model
 from tests.simulation.cluster import story
+from tests.support.marks import long
 
 pytestmark = pytest.mark.needs("root", "nft", "conntrack", "bird", "vtysh")
 

@@ -15,7 +15,7 @@ import aiohttp
 from aiohttp import web
 
 from kube.transport import _tls  # The trust in that server.
-from tests.api_servers import Server, access_to
+from tests.support.api_servers import Server, access_to
 
 PROTOCOL = "v4.channel.k8s.io"
 

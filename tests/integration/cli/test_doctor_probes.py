@@ -16,12 +16,12 @@ from cli.analysis.probes import CLAIM
 from kube.access_review import AccessReviewer
 from kube.resources import PODS, SERVICE_L2_STATUSES
 from telemetry.server import Listeners, TelemetryServer
-from tests.api_servers import RBAC
-from tests.builders import NAMESPACE
 from tests.integration.cli.commands import lbctl
 from tests.integration.cli.forwarding import forwarding
 from tests.integration.permissions import bind_reader, create, documents
-from tests.ports import free_port
+from tests.support.api_servers import RBAC
+from tests.support.builders import NAMESPACE
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 SPEAKER, MAC = "speaker-2", "02:00:00:00:00:99"

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from kube.resources import PODS
-from tests.api_servers import ROLES
-from tests.builders import NAMESPACE
 from tests.integration.cli.commands import lbctl
 from tests.integration.cli.forwarding import forwarding
 from tests.integration.permissions import bind_reader, set_rules
-from tests.ports import free_port
+from tests.support.api_servers import ROLES
+from tests.support.builders import NAMESPACE
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 POD = "controller-1"

@@ -17,10 +17,10 @@ import pytest
 from kube.objects import RawObject
 from kube.resources import NAMESPACES, SERVICE_L2_STATUSES, Resource
 from lab.waiting import until
-from tests.api_servers import RBAC
-from tests.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.integration.cli.commands import lbctl
 from tests.integration.permissions import create
+from tests.support.api_servers import RBAC
+from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 L2_ADVERTISEMENTS = Resource("metallb.io", "v1beta1", "l2advertisements", "L2Advertisement", RawObject)

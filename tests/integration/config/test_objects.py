@@ -22,8 +22,8 @@ from kube.client import KubeClient, PatchKind
 from kube.errors import KubeError
 from telemetry.log import get_logger
 from telemetry.tls import TlsOptions
-from tests.builders import NAMESPACE
 from tests.integration.controller.hooked import PEERS, SECRET, SERVICE, Hooked, hooked, kind, running
+from tests.support.builders import NAMESPACE
 from tests.unit.config.objects import PEER, ROWS, Row, document
 from tests.unit.controller.cluster import a_cluster
 

@@ -12,8 +12,8 @@ from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import NAME_LABEL
 from kube.objects import RawObject
 from kube.resources import SERVICES
-from tests.api_servers import define
 from tests.integration.permissions import Granted, create, documents, granted
+from tests.support.api_servers import define
 from tests.unit.controller.cluster import Cluster
 
 DEFINITION = yaml.load(Path("tests/recorded/gateway-api/gateways.yaml").read_text(), yaml.CSafeLoader)

@@ -20,9 +20,9 @@ from kube.errors import Forbidden, KubeError
 from kube.objects import RawObject
 from kube.resources import SECRETS, SERVICES, Resource
 from lab.waiting import until
-from tests.api_servers import try_community
-from tests.builders import NAMESPACE
-from tests.ports import free_port
+from tests.support.api_servers import try_community
+from tests.support.builders import NAMESPACE
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 ROOT = Path(__file__).parents[3]

@@ -11,7 +11,7 @@ from kube.errors import NotFound
 from kube.objects import ConfigMap
 from kube.resources import CONFIG_MAPS, SERVICES
 from lab.waiting import until
-from tests.builders import NAMESPACE
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster
 
 DAY = {KEEP_ADDRESS_FOR: "24h"}

@@ -17,9 +17,9 @@ from kube.objects import SERVICE_NAME_LABEL
 from kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
 from kube.workqueue import QueueLimits
 from lab.waiting import until
-from tests.api_servers import ROLES
-from tests.builders import NAMESPACE
 from tests.integration.permissions import set_rules, tokens
+from tests.support.api_servers import ROLES
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 

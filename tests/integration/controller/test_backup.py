@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import binaries
-from tests.builders import NAMESPACE
 from tests.e2e.pages import ROOT, Step, run, steps
 from tests.integration.controller.retention import DAY, delete, until_stored
 from tests.integration.permissions import granted
-from tests.programs import skip_if_missing
+from tests.support.builders import NAMESPACE
+from tests.support.programs import skip_if_missing
 from tests.unit.controller.cluster import Cluster
 
 BACKUP, RESTORE = map(steps, (ROOT / "docs/how-to/backup-and-restore.md").read_text().split("## Restore"))

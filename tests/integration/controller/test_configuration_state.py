@@ -13,7 +13,7 @@ from kube.errors import KubeError
 from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS, PODS, Resource
 from lab.waiting import until
-from tests.builders import NAMESPACE
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 COMMUNITIES = Resource("metallb.io", "v1beta1", "communities", "Community", RawObject)

@@ -6,7 +6,7 @@ import pytest
 
 from controller import configuration
 from kube.resources import L2_ADVERTISEMENTS
-from tests.builders import NAMESPACE
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import a_cluster
 
 

@@ -19,11 +19,11 @@ from kube.client import PatchKind
 from kube.errors import NotFound
 from kube.resources import PODS, SERVICES
 from lab.waiting import until
-from tests.api_servers import define
-from tests.builders import NAMESPACE
 from tests.e2e.pages import ROOT, run, steps
 from tests.integration.controller.gateways import DEFINITION, gateway, grant, prepared, service_of
 from tests.integration.permissions import granted
+from tests.support.api_servers import define
+from tests.support.builders import NAMESPACE
 from tests.unit.cli.clusters import a_pod
 from tests.unit.controller.cluster import Cluster
 

@@ -8,9 +8,9 @@ import socket
 from pathlib import Path
 
 from lab.waiting import until
-from tests.builders import NAMESPACE
 from tests.integration.controller.processes import ended, messages, process
-from tests.patience import PATIENCE_S
+from tests.support.builders import NAMESPACE
+from tests.support.patience import PATIENCE_S
 from tests.unit.controller.cluster import a_cluster, ips
 
 

@@ -14,9 +14,9 @@ from kube.client import PatchKind
 from kube.configuration_state import STATES
 from kube.resources import L2_ADVERTISEMENTS, NODES, PODS
 from lab.waiting import until
-from tests.api_servers import CLUSTER_ROLES
-from tests.builders import NAMESPACE
 from tests.integration.permissions import set_rules, tokens
+from tests.support.api_servers import CLUSTER_ROLES
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 ROLE = "metallb-system:controller"

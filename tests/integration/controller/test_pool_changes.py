@@ -14,12 +14,12 @@ from kube.resources import IP_ADDRESS_POOLS, NAMESPACES
 from lab.apiserver.server import serving
 from lab.cluster.relay import Listen
 from lab.waiting import until
-from tests.api_servers import CUSTOM_RESOURCES, ROLE_BINDINGS, client_of, define, rbac_in_force
-from tests.builders import NAMESPACE
 from tests.integration.controller.retention import until_stored
 from tests.integration.permissions import tokens
-from tests.marks import LONG
-from tests.ports import free_port
+from tests.support.api_servers import CUSTOM_RESOURCES, ROLE_BINDINGS, client_of, define, rbac_in_force
+from tests.support.builders import NAMESPACE
+from tests.support.marks import LONG
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster, annotation, ips
 
 POOLS = {"a": "192.168.20.20-192.168.20.29", "b": "192.168.20.30-192.168.20.39"}

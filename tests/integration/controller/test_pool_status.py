@@ -15,7 +15,7 @@ from kube.client import PatchKind
 from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS
 from lab.waiting import until
-from tests.builders import NAMESPACE, a_config, a_pool, addresses
+from tests.support.builders import NAMESPACE, a_config, a_pool, addresses
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 

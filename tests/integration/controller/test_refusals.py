@@ -6,8 +6,8 @@ from pathlib import Path
 
 from kube.resources import IP_ADDRESS_POOLS
 from lab.waiting import until
-from tests.builders import NAMESPACE
 from tests.integration.permissions import granted
+from tests.support.builders import NAMESPACE
 
 
 async def test_writes_resume_after_temporary_denials(tmp_path: Path) -> None:

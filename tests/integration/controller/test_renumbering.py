@@ -7,8 +7,8 @@ from cli.__main__ import main
 from controller.decide import pool_changes
 from kube.resources import SERVICES
 from lab.waiting import until
-from tests.builders import NAMESPACE
 from tests.integration.controller.retention import until_stored
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import a_cluster, ips
 
 

@@ -9,10 +9,10 @@ from controller.run import LEASE
 from kube.errors import NotFound
 from kube.resources import LEASES
 from lab.waiting import until
-from tests.builders import NAMESPACE
 from tests.integration.controller.hooked import COMMUNITIES, hooked
 from tests.integration.controller.processes import ended, process
-from tests.ports import free_port
+from tests.support.builders import NAMESPACE
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, ips
 
 TERMS = "--lease-duration=5s"

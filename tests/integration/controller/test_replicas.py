@@ -11,8 +11,8 @@ from pathlib import Path
 from controller.run import LEASE, serve
 from kube.resources import LEASES
 from lab.waiting import until
-from tests.api_servers import client_of
-from tests.builders import NAMESPACE
+from tests.support.api_servers import client_of
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import Cluster, a_cluster, chosen, ips
 
 QUICK = ("--lease-duration=1s", "--lease-retry-period=50ms")

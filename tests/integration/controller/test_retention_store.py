@@ -15,12 +15,12 @@ from controller.observe import ADDRESS_ASSIGNED, KEEP_ADDRESS_FOR
 from controller.retention_store import FORMAT, MAX_BYTES, NAME, RetentionStore, decoded, encoded
 from kube.resources import CONFIG_MAPS
 from lab.waiting import until
-from tests.api_servers import ROLES, client_of
-from tests.builders import NAMESPACE, addresses
 from tests.integration.controller.retention import DAY, delete, entries, stored, until_stored
 from tests.integration.permissions import granted, set_rules
-from tests.patience import PATIENCE_S
 from tests.recorded.first_release import remembered as first_release
+from tests.support.api_servers import ROLES, client_of
+from tests.support.builders import NAMESPACE, addresses
+from tests.support.patience import PATIENCE_S
 from tests.unit.controller.cluster import Cluster, a_cluster, ips
 from tests.unit.controller.reconcilers import Heard
 

@@ -19,9 +19,9 @@ from kube.auth import Access, Credentials
 from kube.client import KubeClient
 from kube.resources import NAMESPACES
 from lab.waiting import until
-from tests.api_servers import CLUSTER_ROLE_BINDINGS, client_of, rbac_in_force
 from tests.integration.controller.gateways import gateway, prepared, service_of
-from tests.ports import free_port
+from tests.support.api_servers import CLUSTER_ROLE_BINDINGS, client_of, rbac_in_force
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import Cluster, a_cluster, chosen, ips
 
 FLAGS = ("--gateway-addresses",)

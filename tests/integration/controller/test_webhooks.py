@@ -34,7 +34,6 @@ from lab.waiting import until
 from telemetry.http_listener import MAX_CONNECTIONS
 from telemetry.log import get_logger
 from telemetry.tls import TlsOptions
-from tests.builders import NAMESPACE
 from tests.integration.controller.hooked import (
     ADS,
     COMMUNITIES,
@@ -51,9 +50,10 @@ from tests.integration.controller.hooked import (
     kind,
     running,
 )
-from tests.marks import core
-from tests.patience import PATIENCE_S
-from tests.ports import free_port
+from tests.support.builders import NAMESPACE
+from tests.support.marks import core
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
 pytestmark = core

@@ -15,9 +15,9 @@ from kube.errors import Invalid
 from kube.objects import RawObject
 from kube.resources import DEPLOYMENTS, IP_ADDRESS_POOLS, NAMESPACES, SECRETS, SERVICES, Resource
 from lab.waiting import until
-from tests.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, SERVICE_ACCOUNTS, rbac_in_force
-from tests.builders import NAMESPACE, an_l2_document
-from tests.marks import core
+from tests.support.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, SERVICE_ACCOUNTS, rbac_in_force
+from tests.support.builders import NAMESPACE, an_l2_document
+from tests.support.marks import core
 from tests.unit.controller.cluster import Cluster, a_cluster, annotation, ips
 
 pytestmark = core

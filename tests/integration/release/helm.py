@@ -15,7 +15,7 @@ import yaml
 from lab.cluster import binaries
 from lab.runtime.processes import GO_ENV
 from release.chart import CHART
-from tests.programs import skip_if_missing
+from tests.support.programs import skip_if_missing
 
 Values = dict[str, Any]
 NAMESPACE = "metallb-system"

@@ -15,10 +15,10 @@ import yaml
 from release.chart import CHART, generated
 from release.chart_archive import package_chart
 from release.product import product
-from tests.house.manifests import MANIFESTS, RECOMMENDED, Objects, by_name, with_components
-from tests.house.newest_metallb import NEWEST
 from tests.integration.release.helm import EVERYTHING, NAMESPACE, Values, ignored, template
-from tests.marks import LONG
+from tests.repository.manifests import MANIFESTS, RECOMMENDED, Objects, by_name, with_components
+from tests.repository.newest_metallb import NEWEST
+from tests.support.marks import LONG
 
 OTHERS = {
     "scope": "LoadBalancer",

@@ -14,8 +14,8 @@ from memberlist.extensions import PROFILE_NAMES
 from release.chart import CHART
 from release.product import ROOT
 from speaker import settings as speaker
-from tests.house.manifests import by_name
 from tests.integration.release.helm import NAMESPACE, template
+from tests.repository.manifests import by_name
 
 
 def rendered(values: str) -> dict[str, Any]:

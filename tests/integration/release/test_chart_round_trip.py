@@ -19,7 +19,7 @@ from lab.cluster import binaries
 from lab.cluster.relay import Listen
 from lab.runtime.processes import GO_ENV
 from tests.integration.release.helm import EVERYTHING, NAMESPACE, template
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 VALUES = ("", EVERYTHING, "{naming: metallb, recommended: {enabled: true}, frrk8s: {enabled: true}}")
 

@@ -14,7 +14,7 @@ from lab.runtime.processes import GO_ENV
 from release.chart import CHART
 from release.product import ROOT
 from tests.integration.release.helm import helm, ignored, template
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 RELEASED = {
     "0.2": "367ed3f",

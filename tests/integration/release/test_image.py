@@ -16,14 +16,14 @@ from kube.resources import SECRETS
 from release.files import File, cached_dir, compiled
 from release.smoke_test import smoke_test
 from release.wheels import host_architecture
-from tests import debian_releases
-from tests.api_servers import access_to
-from tests.builders import NAMESPACE
 from tests.integration.permissions import tokens
 from tests.integration.release.container import RUNC, running, unpacked
-from tests.isolation import host_network
-from tests.marks import long
-from tests.ports import free_port
+from tests.support import debian_releases
+from tests.support.api_servers import access_to
+from tests.support.builders import NAMESPACE
+from tests.support.isolation import host_network
+from tests.support.marks import long
+from tests.support.ports import free_port
 from tests.unit.controller.cluster import a_cluster
 
 pytestmark = [pytest.mark.needs("root", RUNC), pytest.mark.installs]

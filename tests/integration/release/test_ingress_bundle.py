@@ -11,8 +11,8 @@ import pytest
 
 from lab.clients.kubectl import INGRESS_MANIFESTS
 from lab.cluster import binaries
-from tests.api_servers import running_server
-from tests.programs import RELEASED, unpack_released
+from tests.support.api_servers import running_server
+from tests.support.programs import RELEASED, unpack_released
 
 
 @pytest.mark.offered("the history back to commit d77255b")

@@ -13,8 +13,8 @@ import pytest
 
 from release import lbctl
 from release.product import ROOT
-from tests.isolation import host_network
-from tests.marks import LONG
+from tests.support.isolation import host_network
+from tests.support.marks import LONG
 
 pytestmark = pytest.mark.installs
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from release.product import ROOT
-from tests.isolation import host_network
+from tests.support.isolation import host_network
 from tools.lowest import lowest_versions
 
 

@@ -23,8 +23,8 @@ from release.chart import CHART
 from release.product import ROOT
 from tests.cluster.metallb_chart import stand_in
 from tests.integration.release.helm import ignored, template
-from tests.ports import free_port
-from tests.programs import skip_if_missing
+from tests.support.ports import free_port
+from tests.support.programs import skip_if_missing
 from tests.unit.cli.gitops.resources import argo, flux
 
 

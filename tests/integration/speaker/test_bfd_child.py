@@ -17,8 +17,8 @@ from speaker.bfd.child import BfdProcess
 from speaker.bfd.messages import Notification, Sessions, SessionSpec, StateChanged
 from speaker.processes import child as children
 from speaker.processes.child import Spawner
-from tests.patience import PATIENCE_S
-from tests.wires import Lines, at_work
+from tests.support.patience import PATIENCE_S
+from tests.support.wires import Lines, at_work
 
 pytestmark = pytest.mark.needs("root")
 

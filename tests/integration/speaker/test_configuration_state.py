@@ -19,8 +19,8 @@ from kube.objects import RawObject
 from kube.resources import IP_ADDRESS_POOLS, NODES, PODS, SECRETS, resource_of
 from lab.waiting import until
 from speaker.run import Speaker
-from tests.builders import NAMESPACE, a_pool_document
 from tests.integration.speaker.whole_speaker import ME, a_speaker
+from tests.support.builders import NAMESPACE, a_pool_document
 from tests.unit.controller.cluster import Cluster, a_cluster
 
 pytestmark = pytest.mark.needs("root")

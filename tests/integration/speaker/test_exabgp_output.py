@@ -20,11 +20,11 @@ from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.model import Neighbor, Route
 from speaker.bgp.state import State
 from speaker.processes.child import Spawner
-from tests.marks import core
-from tests.patience import PATIENCE_S
+from tests.support.marks import core
+from tests.support.patience import PATIENCE_S
+from tests.support.wires import Lines, at_work
 from tests.unit.speaker.bgp.exabgp_lines import ABOUT, AGREED, event_line
 from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.wires import Lines, at_work
 
 pytestmark = core
 

@@ -24,9 +24,9 @@ from speaker.failover.quorum import Mark
 from speaker.failover.selection import Selection
 from speaker.inputs import cache_transform
 from speaker.inputs.stores import Stores
-from tests.api_servers import Server, access_to, running_server
-from tests.marks import core
-from tests.patience import PATIENCE_S
+from tests.support.api_servers import Server, access_to, running_server
+from tests.support.marks import core
+from tests.support.patience import PATIENCE_S
 
 pytestmark = core
 

@@ -17,9 +17,9 @@ from lab.waiting import until
 from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.model import Family, Neighbor
 from speaker.processes.child import Spawner
-from tests.marks import long
+from tests.support.marks import long
+from tests.support.wires import Lines
 from tests.unit.speaker.bgp.neighbors import ROUTER
-from tests.wires import Lines
 
 TEXTS: Mapping[str, bytes] = {
     "quotes and braces": b'"} }, "type": "state", "x": {"',

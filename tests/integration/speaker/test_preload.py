@@ -13,8 +13,8 @@ from kube.auth import Credentials
 from kube.resources import resource_of
 from speaker.processes.preload import loading_exabgp
 from speaker.processes.spawner import PRELOAD
-from tests.api_servers import access_to
-from tests.builders import NAMESPACE
+from tests.support.api_servers import access_to
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import a_cluster
 
 PEERS = resource_of("BGPPeer")

@@ -11,9 +11,9 @@ from kube.client import PatchKind
 from kube.resources import ENDPOINT_SLICES, NODES, SERVICE_BGP_STATUSES, resource_of
 from lab.waiting import until
 from speaker.decide.reason import Reason
-from tests.builders import NAMESPACE
 from tests.integration.cli.commands import lbctl
 from tests.integration.speaker.whole_speaker import a_speaker
+from tests.support.builders import NAMESPACE
 from tests.unit.controller.cluster import a_cluster
 
 pytestmark = pytest.mark.needs("root")

@@ -22,7 +22,7 @@ from lab.waiting import until
 from speaker.processes import child as children
 from speaker.processes.child import CANNOT_CHANGE_USER, NOBODY, LostError, Spawner
 from speaker.processes.spawner import CONFIGURATION, PRELOAD
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
-from tests.api_servers import client_of
-from tests.builders import NAMESPACE
-from tests.isolation import PROCESS
+from tests.support.api_servers import client_of
+from tests.support.builders import NAMESPACE
+from tests.support.isolation import PROCESS
 from tests.unit.controller.cluster import Cluster
 
 ME = "node-a"

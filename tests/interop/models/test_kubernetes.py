@@ -19,7 +19,6 @@ from lab.waiting import until
 from metallb_kernel.netfilter.flows import Flow
 from speaker.health.kube_proxy import FirstSync, Result
 from speaker.health.proxy_client import ProxyClient
-from tests.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Server, client_of, rbac_in_force, running_server
 from tests.interop import peers
 from tests.interop.models.programs import running_program
 from tests.interop.peers import US, wired
@@ -29,6 +28,7 @@ from tests.simulation.cluster.plan import FIRST
 from tests.simulation.cluster.pods import SPEAKER
 from tests.simulation.cluster.story import Ip, Layout
 from tests.simulation.scripts.controls import run
+from tests.support.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Server, client_of, rbac_in_force, running_server
 
 pytestmark = pytest.mark.needs("root", "nft", "iptables", "conntrack")
 

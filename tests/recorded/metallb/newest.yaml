@@ -1,4 +1,4 @@
-# What MetalLB's newest release takes: tests/house/test_newest_metallb.py compares it with what is taken here. Flags and their defaults are
+# What MetalLB's newest release takes: tests/repository/test_newest_metallb.py compares it with what is taken here. Flags and their defaults are
 # what `speaker --help` and `controller --help` print, variables those that the programs name, fields those of its custom resource
 # definitions, values those of its chart; `memberlist` is what `go version -m speaker` says.
 version: 0.16.2

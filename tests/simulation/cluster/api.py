@@ -13,11 +13,11 @@ from yarl import URL
 
 from kube.client import KubeClient, PatchKind
 from metallb_kernel.timer import wait_until
-from tests.fake_api import NO_QUERY, ApiError, FakeApi, Query, Watcher
 from tests.simulation.cluster.plan import Document
 from tests.simulation.cluster.switch import Host, Switch
 from tests.simulation.cluster.world import Process, World
-from tests.simulation.wire_to_api import Answer, client_over
+from tests.support.fake_api import NO_QUERY, ApiError, FakeApi, Query, Watcher
+from tests.support.wire_to_api import Answer, client_over
 
 LATENCY_S: Final = (0.001, 0.015)
 """One way, including the server's work."""

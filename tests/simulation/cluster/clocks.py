@@ -13,8 +13,8 @@ from types import FunctionType, ModuleType
 from typing import Final
 from unittest.mock import patch
 
-from tests.fake_api import EPOCH
 from tests.simulation.virtual_time import Gate, VirtualLoop
+from tests.support.fake_api import EPOCH
 
 PACKAGES: Final = ("config", "controller", "kube", "memberlist", "metallb_kernel", "speaker", "telemetry")
 _REAL_CLOCKS: Final = {time.monotonic: "monotonic", time.time: "time"}

@@ -13,13 +13,13 @@ import msgspec
 
 from config.model import IPAddress
 from tests.e2e.everyday.server import PORT
-from tests.fake_api import Change
 from tests.simulation.cluster.api import ApiServer
 from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import FIRST, HOSTNAME, Document
 from tests.simulation.cluster.pods import SPEAKER, SYSTEM, Pod
 from tests.simulation.cluster.story import Layout
 from tests.simulation.cluster.world import World
+from tests.support.fake_api import Change
 
 NODES: Final = "/api/v1/nodes"
 SERVICES: Final = "/api/v1/namespaces/default/services"

@@ -1,4 +1,4 @@
-"""Connects the speakers' memberlist agents with the model of UDP and TCP in tests/simulation/network.py."""
+"""Connects the speakers' memberlist agents with the model of UDP and TCP in tests/simulation/memberlist/network.py."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.simulation.cluster.node import Node
 from tests.simulation.cluster.plan import FIRST
 from tests.simulation.cluster.switch import Switch, loss_between
 from tests.simulation.cluster.world import Process, World
-from tests.simulation.network import Link, Network, Power
+from tests.simulation.memberlist.network import Link, Network, Power
 
 _FAILURES: Final = {"ended": None, "refused": Failure.REFUSED, "unreachable": Failure.UNREACHABLE, "broken": Failure.BROKEN}
 

@@ -5,9 +5,9 @@ A story with `fails_with` is expected to fail, with just those symptoms. `make l
 
 import pytest
 
-from tests.marks import system
 from tests.simulation.cluster import budget, report
 from tests.simulation.cluster.run import run_story
+from tests.support.marks import system
 
 STORIES = budget.stories()
 BASELINE = budget.read_baseline()

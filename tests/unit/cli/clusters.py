@@ -6,7 +6,7 @@ from typing import Any
 
 from cli.facts.api import facts_of, kinds
 from cli.facts.model import Facts, ReadFailure, Status
-from tests.builders import NAMESPACE as HOME
+from tests.support.builders import NAMESPACE as HOME
 from tests.unit.cli.statuses import DOWN, bgp, controller, speaker
 
 ADDRESS = "192.0.2.10"

@@ -14,7 +14,7 @@ from speaker.bgp.peers import node_facts_status
 from speaker.bgp.peers.neighbors import NodeFacts
 from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.health import status as health_status
-from tests import builders
+from tests.support import builders
 from tests.unit.cli.clusters import a_cluster, a_pod, a_pool, a_service, an_advertisement, an_object, announced, endpoints
 from tests.unit.controller.planners import Site
 

@@ -17,7 +17,7 @@ from bootstrap.version import VERSION
 from cli.__main__ import main
 from cli.commands import SUBCOMMANDS
 from cli.output.terminal import colour_status
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 LBCTL = (sys.executable, "-m", "cli")
 

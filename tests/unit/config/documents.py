@@ -6,7 +6,7 @@ from typing import Any
 
 from config.compile import Compiled
 from config.problem import Severity
-from tests.builders import NAMESPACE
+from tests.support.builders import NAMESPACE
 
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 

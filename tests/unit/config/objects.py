@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
-from tests.builders import NAMESPACE
+from tests.support.builders import NAMESPACE
 
 SELECTOR = {"matchLabels": {"app": "web"}}
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}

@@ -8,7 +8,7 @@ import pytest
 from config.compile import Compiled, compile_config
 from config.model import EMPTY, ObjectRef, PoolName, Requirement, Selector
 from config.problem import Severity
-from tests.builders import NAMESPACE, a_pool_document, an_l2_document
+from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 
 BAD = ["192.168.20.20-192.168.20.300"]
 

@@ -13,7 +13,7 @@ from config.cross_validation import PasswordSecret, ReferencePolicy, ValidationC
 from config.gateway import GATEWAY
 from config.model import BfdProfile, Community, PeerName, PoolName
 from config.problem import SUMMARY_LENGTH_MAX, Problem, as_json, error_summary
-from tests.builders import a_pool_document, an_l2_document
+from tests.support.builders import a_pool_document, an_l2_document
 from tests.unit.config.documents import a_community, a_document, a_peer, an_ad, errors
 
 ANYWHERE = ValidationContext()

@@ -6,7 +6,7 @@ from config.compile import compile_config
 from config.model import PoolName, RetentionPolicy
 from config.problem import Severity
 from config.retention import KEEP_AT_MOST, KEPT_FOR
-from tests.builders import a_pool_document
+from tests.support.builders import a_pool_document
 
 
 def compiled(annotations: dict[str, str]) -> tuple[RetentionPolicy | None, list[str]]:

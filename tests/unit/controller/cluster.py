@@ -20,8 +20,8 @@ from kube.errors import NotFound
 from kube.objects import RawObject
 from kube.resources import EVENTS, IP_ADDRESS_POOLS, SERVICES, Resource
 from lab.waiting import until
-from tests.api_servers import Server, client_of, running_server
-from tests.builders import NAMESPACE, a_pool_document
+from tests.support.api_servers import Server, client_of, running_server
+from tests.support.builders import NAMESPACE, a_pool_document
 
 OUTPUT = "metallb.io/ip-allocated-from-pool"
 ONE_TERM = ("--lease-duration=1h", "--lease-retry-period=200ms")

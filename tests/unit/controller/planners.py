@@ -9,7 +9,7 @@ from config.model import Config
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.world import Service
 from controller.retention_store import decoded, encoded
-from tests.builders import a_config, a_pool
+from tests.support.builders import a_config, a_pool
 
 POOL = a_config(a_pool("default", "10.0.0.0/30"))
 

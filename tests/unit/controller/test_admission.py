@@ -18,7 +18,7 @@ from controller.webhooks.admission import (
     validate,
 )
 from kube.resources import resource_of
-from tests.builders import NAMESPACE, a_pool_document, an_l2_document
+from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 
 KINDS = {validator.kind: validator for validator in VALIDATORS.values()}
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}

@@ -13,7 +13,7 @@ from config.compile import compile_config
 from controller.decide.announced import Facts, condition_for, note
 from controller.decide.evidence import Claim, Speakers, evaluate
 from controller.decide.world import Recorded
-from tests.builders import a_pool_document, a_service, addresses, an_l2_document
+from tests.support.builders import a_pool_document, a_service, addresses, an_l2_document
 
 SERVICE = dataclasses.replace(a_service("default/web"), recorded=Recorded(addresses("192.168.20.20")), labels={"app": "web"})
 POOL = a_pool_document()

@@ -19,7 +19,7 @@ from kube.objects import ObjectReference, RawObject, Service
 from kube.resources import IP_ADDRESS_POOLS, SERVICES
 from kube.store import generation_fingerprint
 from lab.waiting import until
-from tests.builders import addresses
+from tests.support.builders import addresses
 from tests.unit.controller.cluster import a_cluster, annotation, ips
 from tests.unit.controller.reconcilers import by_hand, put, with_pool
 from tests.unit.kube.responder import Line, Request, connected, responding

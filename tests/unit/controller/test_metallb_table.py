@@ -17,7 +17,7 @@ from controller.decide.plan import Change, Decision, Outcome, Planner
 from controller.decide.retention import PREVIOUS_S
 from controller.decide.world import Service
 from kube import objects
-from tests.builders import a_pool_document
+from tests.support.builders import a_pool_document
 
 PINNED = {"namespaces": ["team"]}
 WEB = {"serviceSelectors": [{"matchLabels": {"app": "web"}}]}

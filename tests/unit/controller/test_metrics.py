@@ -5,7 +5,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from config.model import ServiceKey
 from controller.decide.ipam.ledger import Ledger
 from controller.metrics import Counters, Gauges, Metrics, WebhookCounters, WebhookResult
-from tests.builders import a_config, a_pool, addresses
+from tests.support.builders import a_config, a_pool, addresses
 
 
 def scraped(tally: Counters, ledger: Ledger) -> list[str]:

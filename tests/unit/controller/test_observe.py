@@ -10,7 +10,7 @@ from controller import observe
 from controller.decide.sharing import Sharing
 from controller.decide.world import FamilyPolicy, Recorded
 from kube import objects
-from tests.builders import a_use, addresses
+from tests.support.builders import a_use, addresses
 
 
 def a_document(

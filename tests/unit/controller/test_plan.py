@@ -13,7 +13,7 @@ from controller.decide.reason import Reason, ServiceEvent
 from controller.decide.sharing import NOT_SHARED
 from controller.decide.world import AssignedCondition, FamilyPolicy, Recorded, Service
 from controller.decide.writes import Write
-from tests.builders import a_config, a_pool, a_service, a_world, addresses
+from tests.support.builders import a_config, a_pool, a_service, a_world, addresses
 from tests.unit.controller.planners import POOL, UnreadableLabels, decided, ips, planner
 
 DUAL = a_config(a_pool("default", "10.0.0.0/30,fc00::/126"))

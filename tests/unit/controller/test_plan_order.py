@@ -9,8 +9,8 @@ from controller.decide.reason import Reason
 from controller.decide.retention import PREVIOUS_S
 from controller.decide.world import FamilyPolicy
 from controller.retention_store import encoded
-from tests.builders import a_config, a_pool, a_service, addresses
 from tests.recorded.first_release import remembered as first_release
+from tests.support.builders import a_config, a_pool, a_service, addresses
 from tests.unit.controller.planners import Site
 
 LAN = "10.0.0.0/29"

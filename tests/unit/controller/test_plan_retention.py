@@ -11,7 +11,7 @@ from controller.decide.plan import Change, Decision, Planner
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import FamilyPolicy, Recorded, Service
-from tests.builders import a_config, a_pool, a_service, addresses
+from tests.support.builders import a_config, a_pool, a_service, addresses
 
 POOL = a_config(a_pool("default", "10.0.0.0/30"))
 DAY_S = 86400.0

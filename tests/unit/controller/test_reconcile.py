@@ -14,7 +14,7 @@ from kube.objects import Namespace, ObjectKey, ObjectMeta
 from kube.resources import IP_ADDRESS_POOLS
 from kube.store import generation_fingerprint
 from lab.waiting import until
-from tests.builders import a_pool_document
+from tests.support.builders import a_pool_document
 from tests.unit.controller.cluster import a_cluster, ips
 from tests.unit.controller.planners import UnreadableLabels
 from tests.unit.controller.reconcilers import by_hand, put, with_pool

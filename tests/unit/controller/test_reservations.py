@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.builders import a_config, a_pool, a_service
+from tests.support.builders import a_config, a_pool, a_service
 from tests.unit.controller.planners import decided, ips
 
 CLAIMS = "10.0.0.0 default/a, 10.0.0.1 default/*, 10.0.0.2-10.0.0.3 tier=gold"

@@ -15,7 +15,7 @@ from controller.decide.plan import Change, Planner
 from controller.decide.reason import Reason
 from controller.decide.transfer import STALLED_S, STEP_DURATION_S, refusal, took_over
 from controller.decide.world import FamilyPolicy, Service
-from tests.builders import a_config, a_pool, a_service, addresses
+from tests.support.builders import a_config, a_pool, a_service, addresses
 
 POOL = a_config(a_pool("default", "10.0.0.0/29"))
 A, B = ServiceKey("default/a"), ServiceKey("other/b")

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from controller.decide.world import Family, family_of
-from tests.builders import addresses
+from tests.support.builders import addresses
 
 parity = pytest.mark.parity
 

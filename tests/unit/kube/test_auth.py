@@ -21,7 +21,7 @@ from kube.auth import (
 )
 from lab.waiting import until
 from telemetry.tls import self_signed
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube.kubeconfigs import kubeconfig
 
 POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}

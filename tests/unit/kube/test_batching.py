@@ -15,7 +15,7 @@ from kube.auth import Access, Credentials
 from kube.batching import BUSY_CHUNKS, BUSY_WINDOW_S, ChunkRate, wait_for_batch
 from kube.errors import Unreachable
 from kube.transport import Request, Transport
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube import responder
 from tests.unit.kube.responder import Line, responding
 

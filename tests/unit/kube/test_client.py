@@ -16,7 +16,7 @@ from kube.client import EventKind, KubeClient, PatchKind
 from kube.errors import Conflict, Forbidden, Malformed, NotFound, Unauthorized, Unreachable
 from kube.objects import LoadBalancerIngress, LoadBalancerStatus, ServiceStatus
 from kube.resources import IP_ADDRESS_POOLS, NODES, SERVICES
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, connected, listing, responding, service
 
 

@@ -17,7 +17,7 @@ from kube.resources import SERVICES
 from kube.store import Store
 from kube.workqueue import QueueLimits
 from lab.waiting import until
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, connected, responding
 
 WEB = ObjectReference(kind="Service", api_version="v1", namespace="default", name="web", uid="u-web", resource_version="5")

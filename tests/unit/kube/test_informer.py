@@ -17,8 +17,8 @@ from kube.resources import SERVICES
 from kube.retry import Backoff, Outcome
 from kube.store import Store
 from lab.waiting import until
-from tests.patience import PATIENCE_S
-from tests.ports import free_port
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
 from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Line, Request, connected, listing, responding, service
 

@@ -15,7 +15,7 @@ import pytest
 from kube.auth import CredentialsError
 from kube.kubeconfig import read
 from telemetry.tls import self_signed
-from tests.marks import system
+from tests.support.marks import system
 from tests.unit.kube.kubeconfigs import kubeconfig
 
 

@@ -21,9 +21,9 @@ from kube.leader_election import Clocks, LeaderElector, record_of
 from kube.lease import ClockReading, LeaseRecord, LeaseTiming
 from kube.objects import RawObject
 from kube.resources import LEASES, NAMESPACES
-from tests.api_servers import client_of, running_server
-from tests.patience import PATIENCE_S
 from tests.simulation import virtual_time
+from tests.support.api_servers import client_of, running_server
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Answer, Line, Request, connected, responding
 

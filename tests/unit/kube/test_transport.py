@@ -17,7 +17,7 @@ from kube.client import KubeClient
 from kube.errors import KubeError, Unreachable
 from kube.resources import NODES, SERVICES
 from kube.transport import Request, Transport
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube import responder
 from tests.unit.kube.responder import Line, connected, responding, service
 

@@ -26,7 +26,7 @@ from kube.resources import EVENTS, NAMESPACES, SECRETS, SERVICES, Resource
 from kube.retry import Backoff
 from kube.store import Store, full_fingerprint, generation_fingerprint
 from lab.waiting import until
-from tests.api_servers import (
+from tests.support.api_servers import (
     CLUSTER_ROLE_BINDINGS,
     CLUSTER_ROLES,
     SERVICE_ACCOUNTS,
@@ -35,7 +35,7 @@ from tests.api_servers import (
     rbac_in_force,
     running_server,
 )
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 T = TypeVar("T", bound=View)
 

@@ -11,7 +11,7 @@ from kube.resources import SERVICES
 from kube.worker import Worker
 from kube.workqueue import QueueLimits
 from lab.waiting import until
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 from tests.unit.kube.logs import RecordingLog
 from tests.unit.kube.responder import Line, Request, connected, responding
 

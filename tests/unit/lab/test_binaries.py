@@ -31,7 +31,7 @@ from lab.cluster.binaries import (
 from lab.cluster.conda import Archive, Channel
 from lab.supervision.lifecycle import PrerequisiteError
 from lab.waiting import wait_for
-from tests.marks import system
+from tests.support.marks import system
 from tools.pins import WANTED
 
 pytestmark = system

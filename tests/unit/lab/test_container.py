@@ -15,8 +15,8 @@ from lab.network import namespaces
 from lab.runtime import processes
 from lab.runtime.processes import Program, Running
 from lab.waiting import until
-from tests.marks import system
-from tests.patience import PATIENCE_S
+from tests.support.marks import system
+from tests.support.patience import PATIENCE_S
 
 pytestmark = [system, pytest.mark.needs("root")]
 

@@ -17,7 +17,7 @@ from lab.scenarios.node_death import NodeDeath
 from lab.supervision import control, lifecycle
 from lab.supervision.lifecycle import PrerequisiteError
 from telemetry.unix import short_path
-from tests.marks import system
+from tests.support.marks import system
 
 pytestmark = system
 

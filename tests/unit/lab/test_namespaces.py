@@ -3,8 +3,8 @@ import sys
 
 import pytest
 
-from tests.marks import system
-from tests.programs import ROOT
+from tests.support.marks import system
+from tests.support.programs import ROOT
 
 pytestmark = system
 

@@ -36,7 +36,7 @@ from memberlist.keyring import Keyring
 from memberlist.messages import Ping
 from memberlist.profiles import configured
 from memberlist.transport import Transport
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 beyond_loopback = pytest.mark.needs("root")
 """These tests need destinations that cannot be reached, and so the namespace with only loopback."""

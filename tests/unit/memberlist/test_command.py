@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from memberlist.__main__ import main
-from tests.marks import system
-from tests.patience import PATIENCE_S
+from tests.support.marks import system
+from tests.support.patience import PATIENCE_S
 
 pytestmark = system
 

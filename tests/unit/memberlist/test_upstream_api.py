@@ -13,7 +13,7 @@ from memberlist.__main__ import _endpoint
 from memberlist.effects import Cause, Endpoint, MessageReceived, PingCompleted, UserStateReceived
 from memberlist.members import Vetoes
 from memberlist.seeds import parse
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 KEY, OTHER_KEY = bytes(range(16)), bytes(range(16, 48))
 FAST: dict[str, Any] = {"probe_interval_s": 0.1, "probe_timeout_s": 0.05, "gossip_interval_s": 0.02}

@@ -34,9 +34,9 @@ from speaker.layer2.responder.request_sampler import RequestSampler
 from speaker.reconcile import Reconciler
 from speaker.reporting.metrics import Metrics
 from speaker.reporting.status import StatusReporter
-from tests.builders_speaker import MAC, a_link, nodes
+from tests.support.builders_speaker import MAC, a_link, nodes
+from tests.support.wires import Lines, Wires
 from tests.unit.speaker.objects import advertisement, node, pool
-from tests.wires import Lines, Wires
 
 WEB = ServiceKey("default/web")
 ME = NodeName("a")

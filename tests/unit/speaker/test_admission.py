@@ -10,7 +10,7 @@ from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
 from speaker.decide.world import TrafficPolicy
-from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, a_service, a_world
+from tests.support.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, a_service, a_world
 
 NOW, LATER = 100.0, 105.0
 WORLD = a_world("a b", a_service(policy=TrafficPolicy.LOCAL, ready_on="a b"))

@@ -16,7 +16,7 @@ from speaker.inputs import cache_transform
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.avoider import NOT_FORWARDING, SILENT, UDP_AFTER_S, Avoider
 from speaker.steering.avoidance.endpoints import Redirects
-from tests.builders_speaker import VIP, a_service, a_world
+from tests.support.builders_speaker import VIP, a_service, a_world
 from tests.unit.speaker.peers import a_table
 
 KEY = "shop/web"

@@ -10,7 +10,7 @@ from config.model import NodeName, ServiceKey
 from speaker.decide.backlog import CANDIDATE_CHECKS_PER_BATCH, SERVICES_PER_BATCH, Backlog, Changes
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
-from tests.builders_speaker import nodes
+from tests.support.builders_speaker import nodes
 
 ME = NodeName("a")
 

@@ -24,8 +24,8 @@ from speaker.health import status
 from speaker.health.exchange import HealthExchange
 from speaker.health.report import Report, cluster_health, decode, encode
 from speaker.settings import MemberlistSettings
-from tests.builders_speaker import a_config, a_service, a_world, an_advertisement
-from tests.wires import Lines
+from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement
+from tests.support.wires import Lines
 
 NODES = tuple(map(NodeName, "abc"))
 IPS = [ip for last in range(1, 99) if elect(ip := IPv4Address(f"192.0.2.{last}"), NODES, {})[0] == "a"][:6]

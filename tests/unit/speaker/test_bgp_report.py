@@ -24,11 +24,11 @@ from speaker.decide.reason import Reason
 from speaker.reporting.bgp import BgpReport, warn_about_bgpextras
 from speaker.reporting.metrics import Metrics
 from speaker.reporting.status import BGP_STATUS, StatusReporter
-from tests.builders_speaker import a_service
-from tests.speaker_cluster import NAMESPACE, a_cluster
+from tests.support.builders_speaker import a_service
+from tests.support.speaker_cluster import NAMESPACE, a_cluster
+from tests.support.wires import Lines
 from tests.unit.kube.responder import Line, Request, connected, responding
 from tests.unit.speaker.bgp.neighbors import prefix
-from tests.wires import Lines
 
 WEB = ServiceKey("default/web")
 ROUTER = ObjectRef("BGPPeer", "metallb-system", "router")

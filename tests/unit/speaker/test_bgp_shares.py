@@ -19,7 +19,7 @@ from speaker.steering.direct_return import DirectReturn
 from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.neighbors import Neighbors
 from speaker.steering.probe import targets
-from tests.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
+from tests.support.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
 
 RACK = ip_network("10.0.1.0/24")
 PASSED = Evidence(proven=(subnet_id(RACK),), loaded=(subnet_id(RACK),))

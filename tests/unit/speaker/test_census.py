@@ -4,7 +4,7 @@ import pytest
 
 from speaker.steering.forwarding.census import Census
 from speaker.steering.forwarding.moves import Holders
-from tests.builders_speaker import VIP
+from tests.support.builders_speaker import VIP
 
 
 @pytest.mark.parametrize(

@@ -12,10 +12,10 @@ from config.rules import ASK_FIRST
 from kube.resources import IP_ADDRESS_POOLS
 from lab.waiting import until
 from speaker.layer2.probe.arp_probe import ProbeSchedule, ProbeScheduler
-from tests.builders_speaker import MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import MAC, OTHER_MAC, VIP
+from tests.support.wires import RecordingWire
 from tests.unit.speaker.objects import endpoints, pool, service
 from tests.unit.speaker.stage import ME, WEB, Stage
-from tests.wires import RecordingWire
 
 SOON = ProbeSchedule(max_initial_delay_s=0, min_interval_s=0.01, max_interval_s=0.01, listen_s=0.05)
 ANNOUNCED = [(1, "192.0.2.10"), (2, "192.0.2.10")]

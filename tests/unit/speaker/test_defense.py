@@ -27,7 +27,7 @@ from speaker.layer2.defense import (
     Effect,
     Lost,
 )
-from tests.builders_speaker import OTHER_MAC, VIP, nodes
+from tests.support.builders_speaker import OTHER_MAC, VIP, nodes
 
 STRANGER = OTHER_MAC
 OURS = bytes.fromhex("0200000000bb")

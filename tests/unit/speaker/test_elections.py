@@ -7,7 +7,7 @@ from speaker.admission.elections import Elections
 from speaker.decide.admission import Facts, admit
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
-from tests.builders_speaker import VIP, a_world
+from tests.support.builders_speaker import VIP, a_world
 
 OUTCOMES = [
     (None, Reason.NO_READY_ENDPOINT, ()),

@@ -16,7 +16,7 @@ from speaker.decide.world import Node, TrafficPolicy, World
 from speaker.failover import selection
 from speaker.failover.routed import HTTP_ROUTES, backends
 from speaker.failover.selection import ANNOTATION, Candidate, Selection
-from tests.builders_speaker import a_config, a_service, a_world, an_advertisement, labelled
+from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement, labelled
 from tests.unit.speaker.bgp.builders import router
 
 NO_IPS = World("n2")

@@ -9,9 +9,9 @@ from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance.endpoints import Redirects
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
-from tests.builders_speaker import a_world
+from tests.support.builders_speaker import a_world
+from tests.support.wires import at_work
 from tests.unit.metallb_kernel.programs import FAIL, FLOWS, install_conntrack
-from tests.wires import at_work
 
 
 @pytest.mark.parametrize("node_returns", [False, True])

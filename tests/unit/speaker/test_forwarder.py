@@ -27,7 +27,7 @@ from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.forwarding.holds import HOLD_S
 from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.routes import Lap, Route
-from tests.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
+from tests.support.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
 from tests.unit.speaker.peers import a_table
 
 SERVICE = a_service(ready_on="a b c")

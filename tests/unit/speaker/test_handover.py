@@ -20,7 +20,7 @@ from speaker.layer2.handover import (
     Handover,
     Release,
 )
-from tests.builders_speaker import VIP
+from tests.support.builders_speaker import VIP
 
 B, C = NodeName("b"), NodeName("c")
 VIP6 = IPv6Address("2001:db8::10")

@@ -29,7 +29,7 @@ from speaker.gossip.joining import (
     ReleaseCause,
     Released,
 )
-from tests.builders_speaker import nodes
+from tests.support.builders_speaker import nodes
 
 
 def seeded(seed: int = 1) -> random.Random:

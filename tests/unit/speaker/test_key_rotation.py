@@ -5,7 +5,7 @@ from pathlib import Path
 
 from memberlist.keyring import metallb_key, metallb_keyring
 from speaker.gossip.key_rotation import KEYS_MAX, KeyRotation
-from tests.wires import Lines
+from tests.support.wires import Lines
 
 
 def test_a_recreated_secret_is_followed_before_the_file_changes_and_other_secrets_are_not(tmp_path: Path) -> None:

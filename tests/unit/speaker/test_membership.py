@@ -24,9 +24,9 @@ from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.speaker_info import encode
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
-from tests.builders_speaker import nodes
-from tests.ports import free_port
-from tests.wires import Lines
+from tests.support.builders_speaker import nodes
+from tests.support.ports import free_port
+from tests.support.wires import Lines
 
 
 def a_gossip(

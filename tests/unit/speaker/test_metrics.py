@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from config.model import NodeName, ServiceKey
 from speaker.reporting.metrics import WITHDRAWN_MAX, Metrics
-from tests.builders_speaker import VIP
+from tests.support.builders_speaker import VIP
 
 
 def exposed(registry: CollectorRegistry) -> list[str]:

@@ -5,7 +5,7 @@ from ipaddress import ip_interface
 from config.model import InterfaceName
 from speaker.decide.interfaces import exclude_pattern
 from speaker.layer2.host.networks import annotation_value
-from tests.builders_speaker import a_link
+from tests.support.builders_speaker import a_link
 
 
 def test_subnets_of_down_interfaces_are_published() -> None:

@@ -30,9 +30,9 @@ from speaker.inputs.stores import (
     service_fingerprint,
     slice_fingerprint,
 )
-from tests.builders_speaker import a_link, nodes
+from tests.support.builders_speaker import a_link, nodes
+from tests.support.wires import Lines
 from tests.unit.speaker.objects import Unreadable, advertisement, endpoints, node, pool, service, view
-from tests.wires import Lines
 
 WEB = ServiceKey("default/web")
 

@@ -6,7 +6,7 @@ import pytest
 
 from speaker.decide.world import Node
 from speaker.gossip.own_address import OwnAddress, own_address
-from tests.builders_speaker import a_link, a_world
+from tests.support.builders_speaker import a_link, a_world
 
 OLD, NEW, EXTERNAL = "192.0.2.1", "192.0.2.101", "198.51.100.1"
 GONE = f"its address {OLD} is on no interface"

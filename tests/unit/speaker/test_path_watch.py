@@ -14,8 +14,8 @@ from speaker.bgp.model import NeighborKey
 from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.processes.child import Spawner
+from tests.support.wires import Lines
 from tests.unit.speaker.bfd_path import KEY, PATH, PEERING, goes
-from tests.wires import Lines
 
 STATUS = Status(
     sessions=(

@@ -12,7 +12,7 @@ from speaker.decide.election import ELIGIBLE, Ineligible, elect, eligibility
 from speaker.decide.plan import NAMED_MAX, Announce, Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Node, Service, TrafficPolicy, World
-from tests.builders_speaker import (
+from tests.support.builders_speaker import (
     ETH0,
     ETH1,
     VIP,

@@ -9,7 +9,7 @@ from speaker.decide import plan
 from speaker.decide.election import elect
 from speaker.decide.health import Check, Fault, NodeHealth, Rules
 from speaker.decide.world import Node, TrafficPolicy
-from tests.builders_speaker import VIP, a_config, a_service, a_world
+from tests.support.builders_speaker import VIP, a_config, a_service, a_world
 from tests.unit.speaker.bgp.builders import ONE, an_ad, router
 
 FIRST, SECOND = elect(VIP, ["a", "b"], {})

@@ -10,7 +10,7 @@ from speaker.decide.election import elect
 from speaker.decide.health import Check, Fault, NodeHealth, Rules, Stopping
 from speaker.decide.promises import READY_WAIT_S
 from speaker.decide.world import Node, TrafficPolicy
-from tests.builders_speaker import VIP, a_service, a_world
+from tests.support.builders_speaker import VIP, a_service, a_world
 
 FIRST, SECOND = elect(VIP, ["a", "b"], {})
 BOTH = f"{FIRST} {SECOND}"

@@ -15,11 +15,11 @@ from speaker.layer2.probe.arp_probe import ProbeSchedule
 from speaker.layer2.probe.policy import BURST, MAX_TARGETS
 from speaker.reporting import probe_api
 from speaker.reporting.probe_api import ProbeApi
-from tests import wires
-from tests.builders_speaker import MAC, OTHER_MAC
+from tests.support import wires
+from tests.support.builders_speaker import MAC, OTHER_MAC
+from tests.support.wires import RecordingWire, Wires
 from tests.unit.speaker.objects import endpoints, service
 from tests.unit.speaker.stage import Stage
-from tests.wires import RecordingWire, Wires
 
 SOON = ProbeSchedule(count=1, max_initial_delay_s=0, listen_s=0.1, collect_all=True)
 THEM = OTHER_MAC.hex(":")

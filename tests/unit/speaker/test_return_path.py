@@ -9,7 +9,7 @@ from config.gateway import GATEWAY, ReturnPathNumbers, gateways
 from metallb_kernel.netlink.model import Action, Rule
 from speaker.return_path import marks, rules
 from speaker.return_path.paths import PATHS_MAX, own_advertisements, paths
-from tests.builders_speaker import a_config, a_link, a_world, an_advertisement
+from tests.support.builders_speaker import a_config, a_link, a_world, an_advertisement
 
 MAIN = a_link("eth0", 2, subnets=(ip_network("198.51.100.0/24"),))
 VLAN = a_link("eth1", 3, subnets=(ip_network("192.0.2.0/25"),))

@@ -11,7 +11,7 @@ from speaker.decide import plan
 from speaker.decide.health import OFF_LINK, Check, Fault, NodeHealth, Stopping
 from speaker.decide.serving import Obstacle, Via, is_broken, obstacle, serves
 from speaker.decide.world import Node, TrafficPolicy
-from tests.builders_speaker import VIP, a_config, a_pool, a_service, a_world, labelled
+from tests.support.builders_speaker import VIP, a_config, a_pool, a_service, a_world, labelled
 from tests.unit.speaker.bgp.builders import ONE, an_ad, router
 
 WEB = a_service(policy=TrafficPolicy.LOCAL, ready_on="a b")

@@ -17,7 +17,7 @@ from speaker.decide.health import Check, Fault, NodeHealth, Rules, Steers
 from speaker.decide.plan import Plan, decide
 from speaker.decide.world import Service, TrafficPolicy, World
 from speaker.steering.direct_return import DirectReturn
-from tests.builders_speaker import VIP, a_service, a_world
+from tests.support.builders_speaker import VIP, a_service, a_world
 
 SERVICE = replace(
     a_service(policy=TrafficPolicy.LOCAL, ready_on="a b c"), direct_return="true", weights={"a": 1, "b": 2, "c": 1}

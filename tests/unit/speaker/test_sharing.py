@@ -21,7 +21,7 @@ from speaker.decide.shares import shares
 from speaker.decide.world import TrafficPolicy
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import service_of
-from tests.builders_speaker import a_config, a_link, a_service, a_world, an_advertisement, nodes
+from tests.support.builders_speaker import a_config, a_link, a_service, a_world, an_advertisement, nodes
 from tests.unit.speaker import objects
 from tests.unit.speaker.bgp.builders import ONE, an_ad
 

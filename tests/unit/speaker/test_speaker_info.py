@@ -16,7 +16,7 @@ from memberlist.packet import PART_OVERHEAD, Envelope
 from speaker.decide.peer_table import Event
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.speaker_info import LENGTH_MAX, LOST_MAX, MACS_MAX, SpeakerInfo, SpeakerInfos, decode, encode, macs_of
-from tests.builders_speaker import MAC, OTHER_MAC
+from tests.support.builders_speaker import MAC, OTHER_MAC
 from tests.unit.speaker.peers import a_table, join
 
 ME, A, B = NodeName("me"), NodeName("a"), NodeName("b")

@@ -36,10 +36,10 @@ from speaker.reporting.status import (
     service_of,
     status_fingerprint,
 )
-from tests.patience import PATIENCE_S
-from tests.speaker_cluster import NAMESPACE, Cluster, a_cluster
+from tests.support.patience import PATIENCE_S
+from tests.support.speaker_cluster import NAMESPACE, Cluster, a_cluster
+from tests.support.wires import Lines
 from tests.unit.kube.responder import Line, Request, connected, responding
-from tests.wires import Lines
 
 WEB = ServiceKey("default/web")
 VIP = IPv4Address("192.0.2.10")

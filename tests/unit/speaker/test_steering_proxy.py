@@ -9,7 +9,7 @@ from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import KubeProxyState
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
-from tests.builders_speaker import a_world
+from tests.support.builders_speaker import a_world
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from config.model import NodeName
 from speaker.decide.election import elect
 from speaker.gossip.sticky import ENTRIES_PER_MESSAGE, SETTLED_S, StickyTable
-from tests.builders_speaker import VIP, nodes
+from tests.support.builders_speaker import VIP, nodes
 
 A, B = NodeName("a"), NodeName("b")
 

@@ -8,7 +8,7 @@ from metallb_kernel.netfilter import ruleset
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Lap, Policy, Route
 from speaker.steering.forwarding.tracking import Tracking
-from tests.builders_speaker import MAC, VIP
+from tests.support.builders_speaker import MAC, VIP
 
 PEER = ip_address("192.0.2.2")
 DEVICE = Device("eth0", MAC, ((2, "eth0"),))

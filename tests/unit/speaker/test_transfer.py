@@ -11,7 +11,7 @@ from speaker.bgp.advertising import routes
 from speaker.decide.plan import decide
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import Service, TrafficPolicy, World
-from tests.builders_speaker import a_service, a_world
+from tests.support.builders_speaker import a_service, a_world
 
 LOCAL = TrafficPolicy.LOCAL
 OLD, NEW = ServiceKey("default/old"), ServiceKey("default/new")

@@ -17,7 +17,7 @@ from aiohttp import web
 from telemetry import http_listener
 from telemetry.log import get_logger
 from telemetry.tls import TlsOptions, load_from_memory, self_signed, server_context
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 CROWD = 300
 ASK = b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"

@@ -24,8 +24,8 @@ from prometheus_client import CollectorRegistry, Gauge
 from telemetry import http_listener, log
 from telemetry.server import Listeners, ProbeHandler, TelemetryServer
 from telemetry.tls import TlsOptions, self_signed
-from tests.patience import PATIENCE_S
-from tests.ports import free_port
+from tests.support.patience import PATIENCE_S
+from tests.support.ports import free_port
 
 VERDICTS: Mapping[str, HTTPStatus] = {
     "good": HTTPStatus.OK,

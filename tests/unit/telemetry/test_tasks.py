@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry
 
 from telemetry import log
 from telemetry.tasks import RestartBackoff, TimingSelector, restart_counter, restart_wait_s, run, supervise
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 QUICK = RestartBackoff(first_s=0.001, cap_s=0.002)
 

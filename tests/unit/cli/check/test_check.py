@@ -17,7 +17,7 @@ from cli.options import EXIT_ERROR, EXIT_PROBLEM
 from config.compile import compile_config
 from config.dangling import DANGLING, UNANNOUNCED
 from config.problem import Problem, Severity
-from tests.builders import a_pool_document, an_l2_document
+from tests.support.builders import a_pool_document, an_l2_document
 from tests.unit.config.objects import ROWS, Row, document
 
 EXAMPLES = ROOT / "docs" / "examples"

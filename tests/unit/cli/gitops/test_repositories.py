@@ -18,7 +18,7 @@ from cli.gitops.releases import find
 from cli.gitops.repository import read
 from release.chart import CHART
 from release.product import ROOT
-from tests.marks import system
+from tests.support.marks import system
 from tests.unit.cli.gitops.resources import argo, flux, resource
 from tests.unit.cli.migrate.broken import with_anything_anywhere
 

@@ -9,7 +9,7 @@ from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.request import Allocation, Refusal, Request
 from controller.decide.reason import Reason
 from controller.decide.world import Family
-from tests.builders import a_config, a_pool, addresses
+from tests.support.builders import a_config, a_pool, addresses
 
 WEB = ServiceKey("team-a/web")
 LABELLED = Selector((Requirement("app", "In", frozenset({"web"})),))

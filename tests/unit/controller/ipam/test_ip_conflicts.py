@@ -8,7 +8,7 @@ from config.model import ServiceKey
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.reason import Reason
 from controller.decide.world import Nodes, Service
-from tests.builders import a_config, a_pool, a_service, addresses
+from tests.support.builders import a_config, a_pool, a_service, addresses
 
 CONFIG = a_config(a_pool("main", "192.0.2.10-192.0.2.19"))
 TAKEN = Nodes(conflicts=frozenset(addresses("192.0.2.10 192.0.2.11")))

@@ -6,7 +6,7 @@ import pytest
 
 from config.model import PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger, Usage
-from tests.builders import a_config, a_pool, addresses
+from tests.support.builders import a_config, a_pool, addresses
 
 A, B = ServiceKey("ns/a"), ServiceKey("ns/b")
 DEFAULT = PoolName("default")

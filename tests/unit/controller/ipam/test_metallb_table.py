@@ -15,7 +15,7 @@ from controller.decide.ipam.ledger import Ledger
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.world import FamilyPolicy, Service
 from controller.pool_status import counters
-from tests.builders import a_config, a_pool, a_pool_document, a_service, addresses
+from tests.support.builders import a_config, a_pool, a_pool_document, a_service, addresses
 
 parity = pytest.mark.parity
 PAIR: dict[str, Any] = {"cluster_ips": "10.96.0.1 fd00:10:96::1", "policy": FamilyPolicy.REQUIRE_DUAL}

@@ -13,7 +13,7 @@ from controller.decide.ipam.unusable import NO_PROBLEM_IPS, ProblemIPs, find_pro
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.reason import Reason
 from controller.decide.world import Nodes, Service
-from tests.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
+from tests.support.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
 
 MAIN = PoolName("main")
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from config.model import ServiceKey
 from controller.decide.retention import RetentionEntry, RetentionTable
-from tests.builders import addresses
+from tests.support.builders import addresses
 
 WEB, API = ServiceKey("default/web"), ServiceKey("default/api")
 ONE, TWO = addresses("10.0.0.1"), addresses("10.0.0.2")

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from config.model import PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger, Usage
 from controller.decide.sharing import Sharing, conflict
-from tests.builders import a_config, a_pool, a_use, addresses
+from tests.support.builders import a_config, a_pool, a_use, addresses
 
 A, B, C = ServiceKey("ns/a"), ServiceKey("ns/b"), ServiceKey("other/c")
 DEFAULT = PoolName("default")

@@ -14,7 +14,7 @@ from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import Nodes, Service
-from tests.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
+from tests.support.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
 
 CONFIG = a_config(a_pool("main", "192.168.20.10-192.168.20.55"))
 NODES = Nodes(frozenset(addresses("192.168.20.11 192.168.20.12 192.168.20.13 fd00::1")))

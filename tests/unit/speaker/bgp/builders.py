@@ -13,7 +13,7 @@ from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Route
 from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
 from speaker.decide.world import Cluster, Node, Service
-from tests.builders_speaker import a_pool, a_service
+from tests.support.builders_speaker import a_pool, a_service
 
 ME: Final = NodeName("a")
 POOLS = (

@@ -13,8 +13,8 @@ from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.decide.world import Service, World
 from speaker.processes.child import Spawner
+from tests.support.wires import Lines
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad
-from tests.wires import Lines
 
 WEB, OTHER = ServiceKey("default/web"), ServiceKey("default/other")
 

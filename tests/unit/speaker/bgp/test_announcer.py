@@ -21,9 +21,9 @@ from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.decide.world import Node
+from tests.support.wires import Lines
 from tests.unit.speaker.bgp.builders import ME, NO_SIX, ONE, SITE, TWO, a_cluster, an_ad, router, web
 from tests.unit.speaker.bgp.stage import OTHER, WEB, Stage
-from tests.wires import Lines
 
 
 async def test_only_end_of_rib_waits_for_all_decisions(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from speaker.bgp.advertising.routes import decide
 from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
-from tests.builders_speaker import labelled, nodes
+from tests.support.builders_speaker import labelled, nodes
 from tests.unit.speaker.bgp import builders
 from tests.unit.speaker.bgp.builders import ME, ONE, TWO, a_table, an_ad, peering_set, router, web
 from tests.unit.speaker.bgp.stage import WEB, Stage

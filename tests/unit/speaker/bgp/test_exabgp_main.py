@@ -26,7 +26,7 @@ from exabgp.rib import outgoing
 from exabgp.rib.change import Change
 
 from speaker.bgp.exabgp import patches
-from tests.patience import PATIENCE_S
+from tests.support.patience import PATIENCE_S
 
 
 def a_route(next_hop: object) -> Change:

@@ -9,7 +9,7 @@ from config.compile import compile_config
 from config.cross_validation import ValidationContext
 from config.model import NodeName
 from speaker.decide.world import Node
-from tests.builders_speaker import a_service
+from tests.support.builders_speaker import a_service
 from tests.unit.speaker.bgp.objects import (
     ADDRESSES,
     BASE,

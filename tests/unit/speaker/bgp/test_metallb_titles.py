@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from config.model import NodeName
 from speaker.decide.world import Node, TrafficPolicy
-from tests.builders_speaker import a_service
+from tests.support.builders_speaker import a_service
 from tests.unit.speaker.bgp.objects import (
     ADDRESSES,
     BASE,

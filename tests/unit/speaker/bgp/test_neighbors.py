@@ -20,7 +20,7 @@ from config.problem import Problem, Severity
 from speaker.bgp.exabgp.config_file import render
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.peers.neighbors import Bfd, NodeFacts, Peering, PeeringSet, resolve_peerings
-from tests.builders_speaker import labelled
+from tests.support.builders_speaker import labelled
 
 FOUR, SIX = ip_address("192.0.2.1"), ip_address("2001:db8:1::1")
 FAR, FAR_SIX = ip_address("198.51.100.7"), ip_address("2001:db8:77::7")

@@ -28,7 +28,7 @@ from speaker.bgp.model import Route
 from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
-from tests.builders_speaker import a_service, labelled
+from tests.support.builders_speaker import a_service, labelled
 from tests.unit.speaker.bgp.builders import (
     BLUE,
     LARGE,

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from speaker.decide.health import Fault, NodeHealth
 from speaker.decide.world import World
-from tests.builders_speaker import a_link
+from tests.support.builders_speaker import a_link
 
 SUBNET = "192.0.2.0/24"
 LINK = a_link(subnets=(ip_network(SUBNET),))

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from speaker.decide.health import Check, Fault
 from speaker.health.boot import STARTING, BootWait
 from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync, Result, parse_metrics
-from tests.builders_speaker import a_service, a_world
+from tests.support.builders_speaker import a_service, a_world
 
 DUAL_STACK = replace(a_service(), addresses=(ip_address("192.0.2.100"), ip_address("2001:db8::100")))
 IPV4 = Fault(Check.NOT_FORWARDING, "192.0.2.0/24")

@@ -14,7 +14,7 @@ from speaker.health.prober import Pace, Prober
 from speaker.health.probes import Notify, Replies, Resolve, Syn
 from speaker.health.targets import groups, scopes
 from speaker.health.verdicts import REPEAT_S, Verdicts
-from tests.builders_speaker import a_config, a_pool, a_service, a_world, an_advertisement
+from tests.support.builders_speaker import a_config, a_pool, a_service, a_world, an_advertisement
 from tests.unit.speaker.health.builders import LINK, SUBNET, address_of, with_health
 
 NOT_FORWARDING, UNREACHABLE = Fault(Check.NOT_FORWARDING, SUBNET), Fault(Check.UNREACHABLE, SUBNET)

@@ -18,7 +18,7 @@ from speaker.health.targets import scopes
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import node_of
 from speaker.inputs.stores import probe_port
-from tests.builders_speaker import a_config, a_link, a_world, an_advertisement
+from tests.support.builders_speaker import a_config, a_link, a_world, an_advertisement
 from tests.unit.speaker.health.builders import LINK, SUBNET, address_of
 
 UNPLUGGED = Fault(Check.NO_CARRIER, SUBNET)

@@ -9,7 +9,7 @@ from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import TrafficPolicy
-from tests.builders_speaker import VIP, a_config, a_service, a_world, an_advertisement, labelled
+from tests.support.builders_speaker import VIP, a_config, a_service, a_world, an_advertisement, labelled
 from tests.unit.speaker.bgp.builders import ONE
 from tests.unit.speaker.health.builders import SUBNET, with_health
 

@@ -14,7 +14,7 @@ from speaker.health.datapath import SCAN
 from speaker.health.probes import Watched
 from speaker.health.targets import groups
 from speaker.health.traces import REMEMBERED, Reach, TraceResults, TraceSender
-from tests.builders_speaker import a_link, a_service, a_world
+from tests.support.builders_speaker import a_link, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, address_of, with_health
 
 STEERS = NodeHealth(addresses=(address_of("b"),), evidence=Evidence())

@@ -9,7 +9,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from metallb_kernel.packets import arp
 from metallb_kernel.packets.arp import ArpReply, ArpRequest, Drop
-from tests.builders_speaker import MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import MAC, OTHER_MAC, VIP
 
 
 def a_request(**fields: object) -> bytes:

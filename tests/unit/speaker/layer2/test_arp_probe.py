@@ -20,7 +20,7 @@ from speaker.layer2.probe.arp_probe import (
     Reply,
 )
 from speaker.layer2.responder.state_machine import Message
-from tests.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP
 
 SIX = IPv6Address("2001:db8::7")
 THEM = OTHER_MAC.hex(":")

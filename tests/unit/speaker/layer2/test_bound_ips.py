@@ -13,8 +13,8 @@ from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Link, Node, World
 from speaker.layer2.host import bound_ips
 from speaker.layer2.host.bound_ips import BoundIP
-from tests.patience import PATIENCE_S
-from tests.wires import Lines, at_work
+from tests.support.patience import PATIENCE_S
+from tests.support.wires import Lines, at_work
 
 ME, ETH0, WEB = NodeName("a"), InterfaceName("eth0"), ServiceKey("default/web")
 SERVICES = {"web": ("192.0.2.10", "2001:db8::10"), "on-node-ip": ("192.0.2.1",), "bgp-only": ("203.0.113.1",)}

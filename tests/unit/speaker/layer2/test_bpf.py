@@ -10,7 +10,7 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6ND_RA, ICMPv6NDOp
 from scapy.layers.l2 import ARP, Ether
 
 from metallb_kernel.packets import bpf
-from tests.builders_speaker import VIP
+from tests.support.builders_speaker import VIP
 from tests.unit.speaker.layer2.bpf_interpreter import BROADCAST, FOR_ANOTHER, run
 
 

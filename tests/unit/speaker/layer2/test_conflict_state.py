@@ -13,7 +13,7 @@ from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
 from speaker.layer2.probe.arp_probe import ProbeResult, Reply
-from tests.builders_speaker import ETH0, OTHER_MAC, VIP, a_config, a_pool, a_service, a_world
+from tests.support.builders_speaker import ETH0, OTHER_MAC, VIP, a_config, a_pool, a_service, a_world
 
 ASKING = a_config(pools=(replace(a_pool(), conflict_detection=True),))
 STRANGER = (Reply(OTHER_MAC, ETH0, 0.1),)

@@ -18,8 +18,8 @@ from speaker.layer2.responder import engine as module
 from speaker.layer2.responder.engine import MAX_INTERFACES, PRECISE_FILTER_MAX, Engine
 from speaker.layer2.responder.state_machine import Claimed
 from speaker.reporting.metrics import Metrics
-from tests.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP, a_link
-from tests.wires import Lines, Wires
+from tests.support.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP, a_link
+from tests.support.wires import Lines, Wires
 
 NOWHERE: frozenset[InterfaceName] = frozenset()
 ANNOUNCED = [(1, str(VIP)), (2, str(VIP))]

@@ -18,7 +18,7 @@ from speaker.decide.interfaces import (
     without_excluded,
 )
 from speaker.decide.world import Link
-from tests.builders_speaker import ETH0, ETH1, a_config, a_link, an_advertisement
+from tests.support.builders_speaker import ETH0, ETH1, a_config, a_link, an_advertisement
 
 
 @pytest.mark.parametrize(

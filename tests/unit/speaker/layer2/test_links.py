@@ -12,8 +12,8 @@ from speaker.decide.interfaces import unusable_reason
 from speaker.decide.world import Link
 from speaker.layer2.host.link_reader import apply_message, read_link
 from speaker.layer2.host.links import LinkWatch
-from tests.builders_speaker import ETH0, MAC
-from tests.wires import Lines, at_work
+from tests.support.builders_speaker import ETH0, MAC
+from tests.support.wires import Lines, at_work
 
 UP, BROADCAST, LOOPBACK, RUNNING, NOARP, MULTICAST, LOWER_UP = 0x1, 0x2, 0x8, 0x40, 0x80, 0x1000, 0x10000
 

@@ -11,7 +11,7 @@ from scapy.layers.l2 import Ether
 
 from metallb_kernel.packets import ndp
 from metallb_kernel.packets.ndp import Advertisement, Drop, Solicitation
-from tests.builders_speaker import MAC, OTHER_MAC
+from tests.support.builders_speaker import MAC, OTHER_MAC
 
 VIP6 = IPv6Address("2001:db8::10")
 LINK_LOCAL = IPv6Address("fe80::ff:fe00:1")

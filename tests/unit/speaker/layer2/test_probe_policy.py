@@ -9,8 +9,8 @@ import pytest
 
 from speaker.layer2.probe import policy
 from speaker.layer2.probe.policy import MAX_TARGETS, ProbeRequest, ProbeTarget
-from tests.builders import addresses
-from tests.builders_speaker import ETH0, ETH1, MAC, VIP, a_link
+from tests.support.builders import addresses
+from tests.support.builders_speaker import ETH0, ETH1, MAC, VIP, a_link
 
 OWN, SIX = addresses("192.0.2.1 2001:db8::7")
 NODE = {ETH0: (ip_interface("192.0.2.1/24"),), ETH1: (ip_interface("198.51.100.1/24"), ip_interface("2001:db8::1/64"))}

@@ -22,7 +22,7 @@ from speaker.layer2.host.link_reader import apply_message
 from speaker.layer2.responder.engine import Engine
 from speaker.reporting.metrics import Metrics
 from tests.recorded.netlink import messages
-from tests.wires import Lines, RecordingWire
+from tests.support.wires import Lines, RecordingWire
 
 UP, DOWN, GONE = "usable", "is down", "gone"
 NOARP, PART = "has ARP disabled (NOARP)", "is part of a bridge, bond or VRF"

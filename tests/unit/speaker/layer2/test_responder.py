@@ -27,7 +27,7 @@ from speaker.layer2.responder.state_machine import (
     SetInterfaces,
     StopAnnouncing,
 )
-from tests.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP
 
 ASKER = IPv4Address("192.0.2.99").packed
 NOWHERE: frozenset[InterfaceName] = frozenset()

@@ -9,7 +9,7 @@ from metallb_kernel.packets import arp, ndp
 from speaker.decide.world import Link
 from speaker.layer2.responder.segments import REQUESTS_MAX, Segments
 from speaker.layer2.responder.state_machine import Message
-from tests.builders_speaker import MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import MAC, OTHER_MAC, VIP
 
 CLIENT = bytes.fromhex("020000000077")
 LINK_LOCAL = (ip_address("fe80::1").packed,)

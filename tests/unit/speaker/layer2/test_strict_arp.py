@@ -11,8 +11,8 @@ from lab.waiting import until
 from metallb_kernel import sysctl
 from speaker.layer2.host import strict_arp
 from speaker.layer2.host.strict_arp import find_bound_ip
-from tests.patience import PATIENCE_S
-from tests.wires import Lines, at_work
+from tests.support.patience import PATIENCE_S
+from tests.support.wires import Lines, at_work
 
 IPVS, ETH0 = InterfaceName("kube-ipvs0"), InterfaceName("eth0")
 

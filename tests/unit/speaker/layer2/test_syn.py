@@ -9,8 +9,8 @@ from scapy.layers.l2 import Ether
 
 from metallb_kernel.packets import bpf, syn
 from metallb_kernel.packets.syn import Flow, Outcome
-from tests.builders import addresses
-from tests.builders_speaker import MAC, OTHER_MAC
+from tests.support.builders import addresses
+from tests.support.builders_speaker import MAC, OTHER_MAC
 from tests.unit.speaker.layer2.bpf_interpreter import run
 
 PORT = 40123

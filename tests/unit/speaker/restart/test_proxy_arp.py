@@ -9,9 +9,9 @@ from speaker.decide.plan import decide
 from speaker.health.messages import Interface, StandInRequest
 from speaker.reporting.metrics import Metrics
 from speaker.restart.proxy_arp import CannotAnswerError, ProxyArp
-from tests.builders_speaker import OTHER_MAC, a_service, a_world
+from tests.support.builders_speaker import OTHER_MAC, a_service, a_world
+from tests.support.wires import Lines, Wires
 from tests.unit.speaker.health.builders import LINK, SUBNET
-from tests.wires import Lines, Wires
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,47 @@
+"""Checks the documentation: links resolve, and YAML examples are valid."""
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from cli.__main__ import main as lbctl
+from tests.support.programs import ROOT
+
+LINK = re.compile(r"\[[^\]]+\]\(([^)#]*)(?:#([^)]*))?\)")
+"""The file and the heading that a link names."""
+PAGES = sorted(
+    path for path in (*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *(ROOT / "manifests").rglob("*.md")) if path.is_file()
+)
+
+
+def anchors(page: Path) -> set[str]:
+    """The names that Git hosts give to the headings of a page."""
+    text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.DOTALL | re.MULTILINE)
+    plain = (
+        re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", heading).lower() for heading in re.findall(r"^#+ (.*)", text, re.MULTILINE)
+    )
+    return {re.sub(r"[^\w\- ]", "", heading).replace(" ", "-") for heading in plain}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_to_files_of_the_repository_and_to_their_headings(page: Path) -> None:
+    broken = []
+    for target, anchor in LINK.findall(page.read_text()):
+        file = page.parent / target if target else page
+        if not target.startswith("http") and not (file.exists() and (not anchor or anchor in anchors(file))):
+            broken.append(f"{target}#{anchor}")
+    assert broken == []
+
+
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if "```yaml" in page.read_text()], ids=lambda page: str(page.relative_to(ROOT))
+)
+def test_objects_in_pages_are_valid(page: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    blocks = re.findall(r"^( *)```yaml\n(.*?)^ *```", page.read_text(), re.DOTALL | re.MULTILINE)
+    for number, (_, text) in enumerate(blocks):
+        (tmp_path / f"{number}.yaml").write_text(text if "\nkind: " in text else "")
+        assert list(yaml.safe_load_all(text)), text
+    if files := [str(one) for one in tmp_path.iterdir() if one.read_text()]:
+        assert lbctl(["check", *files]) == 0, capsys.readouterr().out

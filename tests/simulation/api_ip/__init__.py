@@ -1,0 +1,1 @@
+"""Simulates api-ip's election on a LAN."""

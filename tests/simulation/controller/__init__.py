@@ -1,0 +1,1 @@
+"""Simulates the real controller under crashes and a failing API server. Start with addresses.py."""

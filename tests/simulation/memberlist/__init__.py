@@ -1,0 +1,1 @@
+"""Simulates rings of real memberlist cores on a virtual network. Start with ring.py."""
