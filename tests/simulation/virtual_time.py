@@ -67,6 +67,28 @@ class _Counted(Coroutine[Any, Any, R]):
         return self._inner.__await__()
 
 
+class Call:
+    """Stands for asyncio's Handle and TimerHandle, whose aids for debugging take several percent of a simulation's time."""
+
+    __slots__ = ("arguments", "at", "callback", "context")
+
+    def __init__(self, at: float, callback: Callable[..., object], arguments: tuple[Any, ...], context: Context | None) -> None:
+        self.at = at
+        self.callback: Callable[..., object] | None = callback
+        self.arguments = arguments
+        self.context = copy_context() if context is None else context
+
+    def when(self) -> float:
+        return self.at
+
+    def cancel(self) -> None:
+        self.callback = None
+        self.arguments = ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+
 class Gate:
     """While it is closed, the loop runs no callback whose context has it, and keeps them in `waiting` instead."""
 
@@ -74,7 +96,7 @@ class Gate:
 
     def __init__(self) -> None:
         self.closed = False
-        self.waiting: list[asyncio.Handle] = []
+        self.waiting: list[Call] = []
 
 
 TURNS_MAX = 100_000
@@ -88,10 +110,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def __init__(self, now: float = 0.0) -> None:
         super().__init__()
         self.now = now
-        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._timers: list[tuple[float, int, Call]] = []
         self._timer_numbers = count()
         self._busy_turns = 0
-        self._readers: dict[int, asyncio.Handle] = {}
+        self._readers: dict[int, Call] = {}
         self.set_task_factory(_task)
         self.set_exception_handler(_fail)
 
@@ -99,18 +121,22 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return self.now
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
-        """Like asyncio's, without its checks, which take a few percent of a simulation's time."""
-        handle = asyncio.Handle(callback, arguments, self, context)
+        handle = Call(self.now, callback, arguments, context)
         self._ready.append(handle)
         return handle
 
+    call_soon_threadsafe = call_soon
+
+    def call_later(self, delay: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
+        return self.call_at(self.now + delay, callback, *arguments, context=context)
+
     def call_at(self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None):
-        timer = asyncio.TimerHandle(when, callback, arguments, self, context)
+        timer = Call(when, callback, arguments, context)
         heapq.heappush(self._timers, (when, next(self._timer_numbers), timer))
         return timer
 
     def add_reader(self, descriptor: int, callback: Callable[..., object], *arguments: Any) -> None:
-        self._readers[descriptor] = asyncio.Handle(callback, arguments, self)
+        self._readers[descriptor] = Call(self.now, callback, arguments, None)
 
     def remove_reader(self, descriptor: int) -> None:
         if reader := self._readers.pop(descriptor, None):
@@ -127,9 +153,6 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._ready.extend(gate.waiting)
         gate.waiting.clear()
 
-    def _write_to_self(self) -> None:
-        """The loop never sleeps, so nothing has to wake it."""
-
     def _run_once(self) -> None:
         ready = self._ready
         timers = self._timers
@@ -141,17 +164,22 @@ class VirtualLoop(asyncio.BaseEventLoop):
             ready.append(heapq.heappop(timers)[2])
         for _ in range(len(ready)):
             handle = ready.popleft()
-            if handle._cancelled:
+            if handle.callback is None:
                 continue
-            gate = handle._context.get(Gate.of_context)
+            gate = handle.context.get(Gate.of_context)
             if gate is not None and gate.closed:
                 gate.waiting.append(handle)
-            else:
-                handle._run()
+                continue
+            try:
+                handle.context.run(handle.callback, *handle.arguments)
+            except (SystemExit, KeyboardInterrupt):
+                raise
+            except BaseException as error:  # noqa: BLE001 - as asyncio does
+                self.call_exception_handler({"message": f"Exception in callback {handle.callback}", "exception": error})
 
     def _advance(self) -> None:
         timers = self._timers
-        while timers and timers[0][2]._cancelled:
+        while timers and timers[0][2].callback is None:
             heapq.heappop(timers)
         assert timers, "everybody waits for something that will never come"
         due_at = timers[0][0]

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from ipaddress import ip_address
 from itertools import count, cycle, product
 from typing import Final, Protocol
@@ -56,6 +56,7 @@ _SOURCES: Final = {
     version: [ip_address(prefix) + last for last in range(1, 255)]
     for version, prefix in ((4, "10.77.0.0"), (6, "2001:db8:77::"))
 }
+_unpack = cache(ip_address)
 
 
 @dataclass(eq=False)
@@ -126,7 +127,8 @@ class Clients:
         """Return the nodes to which packets for an IP go now."""
         if router := service.pool.router:
             return router.next_hops.get(ip, [])
-        return [self.neighbors[ip]] if ip in self.neighbors else []
+        neighbor = self.neighbors.get(ip)
+        return [] if neighbor is None else [neighbor]
 
     async def run(self) -> None:
         for step in count():
@@ -190,8 +192,9 @@ class Clients:
             asker = self._askers.get(frame[38:54])
         else:
             return
-        ip = ip_address(packed)
-        if not any(service.pool.network is network and ip in service.addresses for service in self.connections):
+        ip = _unpack(packed)
+        addresses = [service.addresses[ip.version == 6] for service in self.connections if service.pool.network is network]
+        if ip not in addresses:
             return
         node, _ = self._cluster.switch.port_of(mac)
         is_announcement = frame[0] & 1
@@ -286,8 +289,12 @@ class Clients:
 
     def _is_in_use(self, service: Service, ip: IPAddress) -> bool:
         key = service, ip.version
-        if key in self.in_use and self.in_use[key] not in service.addresses:
-            del self.in_use[key]
+        used = self.in_use.get(key)
+        current = service.addresses[ip.version == 6]
+        if used is ip is current:  # The usual case. Comparing IPs is slow.
+            return True
+        if used != current:
+            self.in_use.pop(key, None)
         return self.in_use.get(key) == ip
 
     def _connect(self, service: Service, packet: Packet, traffic: Traffic, replier: Node | None = None) -> Trip:

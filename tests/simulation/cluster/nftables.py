@@ -24,12 +24,18 @@ CLIENT_TTL: Final = 64
 
 
 class Packet:
-    """A client's packet, which rules may change. `flag` is syn, ack or rst for TCP, and empty for UDP."""
+    """A client's packet, which rules may change. `flag` is syn, ack or rst for TCP, and empty for UDP.
 
-    __slots__ = ("_fingerprint", "flag", "flow", "mac", "priority", "ttl")
+    Rules compare the IPs as numbers, which hash much faster.
+    """
+
+    __slots__ = ("_fingerprint", "daddr", "flag", "flow", "mac", "priority", "saddr", "ttl", "version")
 
     def __init__(self, flow: Flow) -> None:
         self.flow = flow
+        self.version = flow.address.version
+        self.saddr = int(flow.client)
+        self.daddr = int(flow.address)
         self._fingerprint: int | None = None
 
     def reset(self, flag: str) -> Packet:
@@ -73,6 +79,7 @@ class Table:
         """When each element expires."""
         self._timeouts_s: dict[str, float] = {"lease": kind.lease_s}
         self._hooked: dict[str, list[str]] = {}
+        self._compiled: dict[str, list[list[Step]]] = {}
 
     def commit(self, rules: Ruleset, *, partial: bool) -> None:
         """Do what the script of ruleset.py does: sets keep their elements, and a partial one deletes nothing."""
@@ -91,13 +98,14 @@ class Table:
         for name, declaration in rules.sets.items():
             self._timeouts_s[name] = int(re.search(r"timeout (\d+)s", declaration)[1])
         self._hooked = {}
+        self._compiled = {}
         self.update("lease", 0)
 
     def listing(self) -> str:
         return ruleset.script(self.kind, Outline(), self.rules).replace(" counter", f" counter packets {self.counted}")
 
     def contains(self, name: str, element: int) -> bool:
-        return self._sets.get(name, {}).get(element, 0) > self._world.now
+        return name in self._sets and self._sets[name].get(element, 0) > self._world.loop.now
 
     def update(self, name: str, element: int, timeout_s: float | None = None) -> None:
         self._sets[name][element] = self._world.now + (timeout_s or self._timeouts_s[name])
@@ -121,8 +129,11 @@ class Table:
         return ACCEPT
 
     def run_chain(self, chain: str, packet: Packet) -> Verdict:
-        for rule in self.rules.chains[chain]:
-            for step in _compile(rule):
+        if chain not in self._compiled:
+            rules = map(_compile, self.rules.chains[chain])
+            self._compiled[chain] = [steps for steps in rules if _never not in steps]
+        for steps in self._compiled[chain]:
+            for step in steps:
                 result = step(packet, self)
                 if result is False:
                     break
@@ -170,16 +181,24 @@ def _mac(text: str) -> bytes:
     return bytes.fromhex(text.replace(":", ""))
 
 
+_address = cache(ip_address)
+_text_of = cache(str)
+
+
 def _frontend(flow: Flow) -> str:
-    return f"{flow.address} . {flow.protocol} . {flow.port}"
+    return f"{_text_of(flow.address)} . {flow.protocol} . {flow.port}"
 
 
 # Matches.
 
 
+def _never(_packet: Packet, _table: Table) -> bool:
+    return False
+
+
 @_expression(r"(?:ip frag-off|frag frag-off|icmp type|icmpv6 type|vlan id) .*")
 def _fragment_error_or_tag() -> Step:
-    return lambda *_: False
+    return _never
 
 
 @_expression(r"meta mark & 0 != @lease")
@@ -196,14 +215,14 @@ def _destination_mac(text: str) -> Step:
 @_expression(r"ether type (ip6?)")
 def _family(name: str) -> Step:
     version = 4 if name == "ip" else 6
-    return lambda packet, _: packet.flow.address.version == version
+    return lambda packet, _: packet.version == version
 
 
 @_expression(rf"ip6? (saddr|daddr) {_SET}")
 def _address_in(field: str, elements: str) -> Step:
-    addresses = frozenset(map(ip_address, _elements(elements)))
-    read = operator.attrgetter("client" if field == "saddr" else "address")
-    return lambda packet, _: read(packet.flow) in addresses
+    addresses = {int(_address(text)) for text in _elements(elements)}
+    read = operator.attrgetter(field)
+    return lambda packet, _: read(packet) in addresses
 
 
 @_expression(r"ip6? saddr (\S+/\d+)")
@@ -368,7 +387,7 @@ def _forward_frame() -> Step:
 
 @_expression(r'fwd ip6? to (\S+) device "\S+"')
 def _forward_to_neighbor(text: str) -> Step:
-    verdict = Verdict("fwd", ip_address(text))
+    verdict = Verdict("fwd", _address(text))
 
     def forward(packet: Packet, _: Table) -> Verdict:
         packet.ttl -= 1
@@ -384,6 +403,6 @@ def _translate(name: str) -> Step:
         if backend is None:
             return False
         address, _, _port = backend.partition(" . ")
-        return Verdict("dnat", ip_address(address))
+        return Verdict("dnat", _address(address))
 
     return translate

@@ -36,7 +36,7 @@ PRE_STOP_S: Final = 10.0
 DRAIN_AFTER_S: Final = 2.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Network:
     """A switch. Every node on it has this interface."""
 

@@ -109,6 +109,8 @@ class Switch:
 
     def loses(self, sender: Host, to: Host) -> bool:
         """Return whether a bad link loses the next packet between two hosts."""
+        if not sender.send_loss and not to.receive_loss:
+            return False
         share = loss_between(sender, to)
         return share > 0 and self._world.chance("loss", sender.name, to.name).random() < share
 

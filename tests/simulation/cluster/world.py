@@ -9,7 +9,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, NamedTuple
 
-from tests.simulation.virtual_time import Gate, VirtualLoop
+from tests.simulation.virtual_time import Call, Gate, VirtualLoop
 
 
 class Line(NamedTuple):
@@ -109,7 +109,7 @@ class Process(Gate):
         self._tasks.append(task)
         return task
 
-    def after(self, delay_s: float, action: Callable[..., object], *arguments: Any) -> asyncio.TimerHandle:
+    def after(self, delay_s: float, action: Callable[..., object], *arguments: Any) -> Call:
         loop = self._world.loop
         return loop.call_at(loop.now + delay_s, action, *arguments, context=self._context)
 
