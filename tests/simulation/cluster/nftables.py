@@ -74,6 +74,8 @@ class Table:
         self.counted = 0
         self.chance = chance
         self.maps: dict[str, dict[str, str]] = {}
+        self.trace: list[str] = []
+        """The chains that the last packet has entered."""
         self._world = world
         self._sets: dict[str, dict[int, float]] = {"lease": {}}
         """When each element expires."""
@@ -118,6 +120,7 @@ class Table:
 
     def run(self, hook: str, packet: Packet) -> Verdict:
         """Run the base chains whose hook contains a text, in the order of their priorities."""
+        self.trace.clear()
         if hook not in self._hooked:
             hooks = self.rules.hooks
             chains = [chain for chain in hooks if hook in hooks[chain]]
@@ -129,6 +132,7 @@ class Table:
         return ACCEPT
 
     def run_chain(self, chain: str, packet: Packet) -> Verdict:
+        self.trace.append(chain)
         if chain not in self._compiled:
             rules = map(_compile, self.rules.chains[chain])
             self._compiled[chain] = [steps for steps in rules if _never not in steps]

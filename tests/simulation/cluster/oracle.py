@@ -18,7 +18,7 @@ from tests.allowed_losses import IDLE_MAX_S, NO_POD, Cell, Disruption, Traffic, 
 from tests.e2e.everyday.client import INTERVAL_S
 from tests.simulation.cluster import story
 from tests.simulation.cluster.clients import GIVE_UP_S
-from tests.simulation.cluster.outcome import Break, Failure, Finding, Outcome, Step
+from tests.simulation.cluster.outcome import Breach, Break, Failure, Finding, Outcome, Step, Violation
 
 OUTAGE_GAP_S: Final = 3.0
 """After this time without a failure, an outage is over."""
@@ -31,6 +31,8 @@ _CUTS_NODE_OFF: Final = frozenset(
         Disruption.LOSSY_LINK,
     }
 )
+_NEVER_ALLOWED: Final = frozenset({Breach.DOES_NOT_RECORD, Breach.RECORDS_OWN_CLIENT})
+"""A speaker can avoid these alone, whatever the others believe."""
 
 
 class Cost(NamedTuple):
@@ -51,6 +53,23 @@ def judge_steps(outcome: Outcome) -> Iterator[Finding]:
             detail = f"{lost}, and '{limit.name}' allows {limit_s:.1f} s"
             yield Finding(_symptom(step, cell, "requests fail"), detail, first.at, first.service, seconds)
     yield from _judge_breaks(outcome)
+    yield from judge_violations(outcome)
+
+
+def judge_violations(outcome: Outcome) -> Iterator[Finding]:
+    """This also judges an overlapping story, which has no steps."""
+    for violation in outcome.violations:
+        if not _may_violate(violation, outcome.steps):
+            symptom = f"invariant: {violation.breach.invariant}"
+            yield Finding(symptom, violation.detail, violation.at, violation.service)
+
+
+def _may_violate(violation: Violation, steps: Sequence[Step]) -> bool:
+    if violation.breach in _NEVER_ALLOWED:
+        return False
+    if not steps:
+        return True
+    return violation.risk is not None and _may_break(violation.risk, _step_at(violation.at, steps))
 
 
 def costs(outcome: Outcome) -> Iterator[Cost]:

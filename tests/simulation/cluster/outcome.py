@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
+from enum import Enum
 
 from tests.allowed_losses import Cell, Disruption, Traffic
 from tests.simulation.cluster.packet_path import Loss
@@ -34,6 +35,33 @@ class Break:
     loss: Loss
     node: str
     pod_node: str
+
+
+class Breach(Enum):
+    """The ways in which a node can violate an invariant of traffic steering."""
+
+    DEAD_END = "Safe next hop", "is passed a packet that it neither serves nor passes on"
+    DROPS = "Safe next hop", "drops a packet"
+    PASSES_OWN = "Own connections", "passes on a packet of a connection that it serves"
+    DOES_NOT_RECORD = "Own connections", "serves a connection that stays out of its sets"
+    RECORDS_OWN_CLIENT = "Own connections", "has a connection of its own client in its sets"
+    TURNS_AWAY = "Outdated rules", "has no speaker, and passes a new connection to a node that cannot serve it"
+
+    def __init__(self, invariant: str, deed: str) -> None:
+        self.invariant = invariant
+        self.deed = deed
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    """A breach by `node`. If it concerns an open connection, `risk` is the break that it may lead to."""
+
+    at: float
+    breach: Breach
+    node: str
+    service: str
+    detail: str
+    risk: Break | None
 
 
 @dataclass(eq=False, slots=True)
@@ -69,6 +97,7 @@ class Outcome:
     steps: list[Step] = field(default_factory=list)
     failures: list[Failure] = field(default_factory=list)
     breaks: list[Break] = field(default_factory=list)
+    violations: list[Violation] = field(default_factory=list)
     failed: Counter[str] = field(default_factory=Counter)
     """By Service, as the lab counts them: all failed requests, also those that no Pod could have served."""
     failed_new_clients: Counter[str] = field(default_factory=Counter)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Protocol
 
 from config.model import IPAddress
 from tests.simulation.cluster.control_plane import ControlPlane
@@ -53,14 +54,29 @@ class Trip:
         return " > ".join(map(str, stops))
 
 
+class Watcher(Protocol):
+    """It sees the clients' packets, and not the speakers' probes."""
+
+    def sent_from_outside(self, packet: Packet, trip: Trip) -> None: ...
+
+    def sent_from_inside(self, packet: Packet, node: Node) -> None: ...
+
+
 class PacketPath:
     def __init__(self, world: World, switch: Switch, control_plane: ControlPlane) -> None:
+        self.watcher: Watcher | None = None
         self._world = world
         self._switch = switch
         self._control_plane = control_plane
 
     def forward(self, packet: Packet, sender: Host, node: Node, network: Network) -> Trip:
         """Follow a packet until the forwarding rules of a node let it in."""
+        trip = self._follow_rules(packet, sender, node, network)
+        if self.watcher is not None and not isinstance(sender, Node):
+            self.watcher.sent_from_outside(packet, trip)
+        return trip
+
+    def _follow_rules(self, packet: Packet, sender: Host, node: Node, network: Network) -> Trip:
         trip = Trip([node])
         while self._switch.passes(sender, node, network):
             if self._switch.loses(sender, node):
@@ -91,6 +107,8 @@ class PacketPath:
 
     def deliver_from_inside(self, packet: Packet, node: Node) -> Trip:
         """Follow a packet of the node itself, or of one of its Pods. It is translated before it reaches any network."""
+        if self.watcher is not None:
+            self.watcher.sent_from_inside(packet, node)
         client = packet.flow.client
         hook = "output" if client == FIRST.address(node.name, client.version) else "prerouting"
         return self._reach_pod(packet, node, Trip([node]), hook, node.kube_proxy.inside_rules)

@@ -69,6 +69,7 @@ async def _run(
         if line.logged and "Traceback" in line.text:
             outcome.add(Finding("an exception is raised", f"{line.source}: {line.text}", line.at))
     stage.clients.observer = None
+    stage.cluster.packet_path.watcher = None
 
 
 def _log_exception(world: World, _loop: VirtualLoop, context: dict[str, Any]) -> None:

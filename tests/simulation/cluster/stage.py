@@ -11,6 +11,7 @@ from tests.simulation.cluster import oracle, recovery
 from tests.simulation.cluster.clients import Clients
 from tests.simulation.cluster.cluster import Cluster
 from tests.simulation.cluster.events import Player
+from tests.simulation.cluster.invariants import Invariants
 from tests.simulation.cluster.meter import Meter
 from tests.simulation.cluster.outcome import Finding, Outcome
 from tests.simulation.cluster.steps import StepLog
@@ -43,6 +44,7 @@ class Stage:
         await self._wait_until_quiet()
         self.began_at = self.world.now
         self.clients.observer = Meter(self.cluster, self.outcome)
+        self.cluster.packet_path.watcher = Invariants(self.cluster, self.outcome)
 
     async def settle(self) -> bool:
         """Wait until all Pods are ready, and every IP has answered. Return False if that does not happen."""
@@ -59,6 +61,8 @@ class Stage:
         await asyncio.gather(*(self.world.spawn(play_in_time(event)) for event in events))
         await self._wait_for_kubernetes()
         await self.check_recovery()
+        for finding in oracle.judge_violations(self.outcome):
+            self.outcome.add(finding)
 
     async def play_in_sequence(self, events: Sequence[Event]) -> None:
         """Play each event when the cluster has settled, and check its limits. Some connections are idle during each."""

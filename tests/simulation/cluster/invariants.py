@@ -1,0 +1,146 @@
+"""Checks the invariants of traffic steering on every packet of a client, and names the node that violates one.
+
+It reads what is outside the speakers: their tables, conntrack, kube-proxy's rules, and whether their processes run.
+oracle.py decides which violations break the promise.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from metallb_kernel.netfilter.flows import Flow
+from tests.simulation.cluster.cluster import Cluster, Service
+from tests.simulation.cluster.nftables import Packet
+from tests.simulation.cluster.node import Node
+from tests.simulation.cluster.outcome import Breach, Break, Outcome, Violation
+from tests.simulation.cluster.packet_path import Loss, Trip
+from tests.simulation.cluster.world import Line
+
+SETS: Final = ("open", "opening", "closing")
+READING_S: Final = 2.0
+"""The time for a running speaker to copy conntrack into its sets."""
+
+
+class Invariants:
+    """The Watcher of the packets' path. The *server* of a connection is the node that has its conntrack entry."""
+
+    def __init__(self, cluster: Cluster, outcome: Outcome) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._path = cluster.packet_path
+        self._client = cluster.switch.outsiders["client"]
+        self._outcome = outcome
+        self._began_at = cluster.world.now
+        self._unrecorded_since: dict[Packet, float] = {}
+        self._reported: set[tuple[object, ...]] = set()
+
+    def sent_from_outside(self, packet: Packet, trip: Trip) -> None:
+        if packet.flag == "rst":  # Clients also close connections that have long been lost.
+            return
+        last = trip.nodes[-1]
+        if trip.loss is Loss.DROPPED:
+            self._report(Breach.DROPS, last, packet, trip)
+        elif self._path.tracked(last, packet):
+            if trip.loss is None:
+                self._check_served(packet, trip)
+        elif len(trip.nodes) > 1:
+            if server := self._server_of(packet):
+                self._check_astray(packet, trip, server)
+            elif packet.flag != "ack":
+                self._check_new(packet, trip)
+
+    def sent_from_inside(self, packet: Packet, node: Node) -> None:
+        if packet in node.conntrack and _recognises(node, packet):
+            self._report(Breach.RECORDS_OWN_CLIENT, node, packet, Trip([node]))
+
+    def _check_served(self, packet: Packet, trip: Trip) -> None:
+        """The packet has reached its server."""
+        server = trip.nodes[-1]
+        is_missing = not _recognises(server, packet) and _was_recording(server)
+        if not is_missing or server.speaker.process.closed:
+            self._unrecorded_since.pop(packet, None)
+            return
+        since = self._unrecorded_since.setdefault(packet, self._world.now)
+        if self._world.now - since > READING_S + server.quirks.conntrack_dump_s:
+            self._report(Breach.DOES_NOT_RECORD, server, packet, trip)
+
+    def _check_astray(self, packet: Packet, trip: Trip, server: Node) -> None:
+        """The packet was passed on, and has not ended at its server. After a lap of the ring, the holder rightly keeps it."""
+        *passing, last = trip.nodes
+        if server in passing:
+            self._report(Breach.PASSES_OWN, server, packet, trip)
+        elif trip.loss is None and last not in passing and self._is_reachable(server, packet.flow):
+            self._report(Breach.DEAD_END, last, packet, trip)
+
+    def _check_new(self, packet: Packet, trip: Trip) -> None:
+        """The first packet of a connection was passed on."""
+        *passing, last = trip.nodes
+        outdated = [node for node in passing if not _has_speaker(node)]
+        if not outdated:
+            return
+        able = [node for node in self._cluster.nodes.values() if self._can_serve(node, packet.flow)]
+        if last in able or any(map(_has_speaker, able)):
+            return
+        for node in outdated:
+            if node in able:
+                self._report(Breach.TURNS_AWAY, node, packet, trip)
+
+    def _server_of(self, packet: Packet) -> Node | None:
+        for node in self._cluster.nodes.values():
+            if self._path.tracked(node, packet):
+                return node
+        return None
+
+    def _service_of(self, flow: Flow) -> Service | None:
+        """An IP that the user has taken out of its pool has none."""
+        for service in self._cluster.services:
+            if service.port == flow.port and flow.address in service.addresses:
+                return service
+        return None
+
+    def _is_reachable(self, node: Node, flow: Flow) -> bool:
+        service = self._service_of(flow)
+        return service is not None and self._cluster.switch.passes(self._client, node, service.pool.network)
+
+    def _can_serve(self, node: Node, flow: Flow) -> bool:
+        if not self._is_reachable(node, flow):
+            return False
+        endpoints = node.kube_proxy.rules.get((flow.address, flow.port), ())
+        return any(pod.runs for pod in endpoints)
+
+    def _report(self, breach: Breach, node: Node, packet: Packet, trip: Trip) -> None:
+        """An open connection is reported once, and a Service's new ones once a second."""
+        flow = packet.flow
+        now = self._world.now
+        service = self._service_of(flow)
+        server = self._server_of(packet)
+        key = (breach, node, packet) if server else (breach, node, service, int(now))
+        if service is None or key in self._reported:
+            return
+        self._reported.add(key)
+        at = now - self._began_at
+        detail = f"{node} {breach.deed}: {service} {flow.protocol} to {flow.address}, via {trip}"
+        risk = None
+        if server is not None:
+            detail += f", open through {server}"
+            pod_node = server.conntrack[packet].pod.node
+            risk = Break(at, service.name, flow.protocol, trip.loss or Loss.WRONG_NODE, server.name, pod_node.name)
+        self._outcome.violations.append(Violation(at, breach, node.name, service.name, detail, risk))
+        self._world.timeline.append(Line(now, "invariant", f"{breach.invariant}: {detail}"))
+
+
+def _has_speaker(node: Node) -> bool:
+    return node.speaker is not None and not node.speaker.exited
+
+
+def _was_recording(node: Node) -> bool:
+    """Return whether the packet that the node has just let in has passed a chain which records connections."""
+    table = node.tables.get("netdev")
+    if table is None:
+        return False
+    return any("update @open" in rule for chain in table.trace for rule in table.rules.chains[chain])
+
+
+def _recognises(node: Node, packet: Packet) -> bool:
+    table = node.tables.get("netdev")
+    return table is not None and any(table.contains(name, packet.fingerprint) for name in SETS)

@@ -1,0 +1,131 @@
+"""Each check of an invariant of traffic steering names the node whose table a script has tampered with."""
+
+import asyncio
+import math
+
+import pytest
+
+from metallb_kernel.netfilter.ruleset import Kind, Ruleset
+from tests.simulation.cluster import story
+from tests.simulation.cluster.invariants import READING_S
+from tests.simulation.cluster.nftables import Table
+from tests.simulation.cluster.outcome import Breach
+from tests.simulation.cluster.plan import FIRST
+from tests.simulation.cluster.run import run_script
+from tests.simulation.cluster.stage import Stage
+from tests.simulation.cluster.story import Ip, Layout
+
+ONLY_ON_N1 = Ip(host=70, mode="layer2", policy="Local", workloads=("mail",))
+LASTING = Kind("netdev", port=0, lease_s=math.inf, hook="")
+SYN = "tcp flags & (syn | ack) == syn"
+RECORD = "update @open { jhash ip saddr . ip daddr . th sport . th dport mod 1 seed 6 }"
+
+
+def load(stage, name: str, *rules: str) -> Table:
+    """Give a node rules for all packets. No IP moves, so its speaker has none of its own."""
+    table = Table(LASTING, stage.world, stage.world.chance("numgen"))
+    hook = f'type filter hook ingress device "{FIRST.interface}" priority 0'
+    table.commit(Ruleset({"all": list(rules)}, {"all": hook}, {"open": "timeout 60s"}), partial=False)
+    stage.cluster.nodes[name].tables["netdev"] = table
+    stage.world.changed()
+    return table
+
+
+def pass_to(name: str) -> str:
+    return f'fwd ip to {FIRST.address(name, 4)} device "{FIRST.interface}"'
+
+
+def send_to_n2(stage, *rules: str) -> None:
+    load(stage, "n2", *rules)
+    for ip in stage.clients.neighbors:
+        stage.clients.neighbors[ip] = stage.cluster.nodes["n2"]
+
+
+def dead_end(stage):
+    send_to_n2(stage, pass_to("n3"))
+
+
+def drop(stage):
+    load(stage, "n1", "drop")
+
+
+def pass_own(stage):
+    load(stage, "n1", pass_to("n2"))
+
+
+def record_only_new(stage):
+    load(stage, "n1", f"{SYN} {RECORD}")
+
+
+def record_own_client(stage):
+    table = load(stage, "n3")
+    for packet in stage.cluster.nodes["n3"].conntrack:
+        table.update("open", packet.fingerprint)
+
+
+def turn_away(stage):
+    node = stage.cluster.nodes["n1"]
+    node.quirks.holds_speaker = True
+    node.speaker.kill()
+    load(stage, "n1", f"{SYN} {pass_to('n2')}")
+
+
+def detour(stage):
+    load(stage, "n1", RECORD)
+    send_to_n2(stage, pass_to("n1"))
+
+
+def next_hop_dies(stage):
+    dead_end(stage)
+    stage.cluster.power_off(stage.cluster.nodes["n3"])
+
+
+def run_with(tamper, *, then=None, recommended=False):
+    """Tamper for some seconds. `then` is a way to play a story, which judges the violations."""
+
+    async def script(stage):
+        tamper(stage)
+        await asyncio.sleep(READING_S + 4)
+        for node in stage.cluster.nodes.values():
+            node.tables.clear()
+        if then is not None:
+            await then(stage, [story.Idle(seconds=1)])
+
+    return run_script(Layout(nodes=3, recommended=recommended, ips=(ONLY_ON_N1,), inside_clients=("n3",)), script)
+
+
+@pytest.mark.parametrize(
+    ("tamper", "breach", "node"),
+    [
+        (dead_end, Breach.DEAD_END, "n3"),
+        (drop, Breach.DROPS, "n1"),
+        (pass_own, Breach.PASSES_OWN, "n1"),
+        (record_only_new, Breach.DOES_NOT_RECORD, "n1"),
+        (record_own_client, Breach.RECORDS_OWN_CLIENT, "n3"),
+        (turn_away, Breach.TURNS_AWAY, "n1"),
+    ],
+)
+def test_a_violation_is_reported_with_its_node(tamper, breach, node):
+    outcome = run_with(tamper)
+    assert {(violation.breach, violation.node) for violation in outcome.violations} == {(breach, node)}
+    assert any(line.text.startswith(f"{breach.invariant}: {node} ") for line in outcome.timeline)
+
+
+@pytest.mark.parametrize("tamper", [detour, next_hop_dies])
+def test_a_detour_or_a_dead_next_hop_is_no_violation(tamper):
+    assert run_with(tamper).violations == []
+
+
+@pytest.mark.parametrize(
+    ("tamper", "play", "recommended", "is_finding"),
+    [
+        (pass_own, Stage.play_in_sequence, True, True),
+        (pass_own, Stage.play_in_sequence, False, False),
+        (pass_own, Stage.play_overlapping, True, False),
+        (record_own_client, Stage.play_overlapping, True, True),
+    ],
+)
+def test_a_violation_is_a_finding_where_the_promise_holds(tamper, play, recommended, is_finding):
+    outcome = run_with(tamper, then=play, recommended=recommended)
+    assert outcome.violations
+    assert ("invariant: Own connections" in outcome.findings) == is_finding
