@@ -4,6 +4,9 @@ import asyncio
 
 import pytest
 
+from tests.allowed_losses import IDLE_MAX_S
+from tests.simulation.cluster.run import run_story
+from tests.simulation.cluster.story import Ip, Layout, ReplaceSpeaker, Story, Update
 from tests.simulation.scripts.connections import Connections
 from tests.simulation.scripts.controls import Controls, run, speaker_on
 from tests.simulation.scripts.owners import Owners, layout_with_homes
@@ -254,3 +257,36 @@ def test_one_speaker_that_cannot_steer_keeps_all_patient():
         assert owners.moves
 
     simulate(script, without_nft=["n2"])
+
+
+@system
+def test_a_connection_that_was_once_idle_for_too_long_survives_the_next_move():
+    async def script(controls, owners, connections):
+        first, second = controls.nodes
+        controls.set_maintenance(first)
+        await asyncio.sleep(5)
+        connections.connect()
+        connections.send_on_all()
+        idle = {packet: node for packet, node in connections.open.items() if node is second}
+        for packet in idle:
+            del connections.open[packet]
+        await asyncio.sleep(IDLE_MAX_S + 15)
+        assert second in nodes_with_rules(controls)  # The first node still drains.
+        connections.open.update(idle)
+        await asyncio.sleep(10)
+        controls.set_maintenance()
+        await asyncio.sleep(10)
+        assert owners.current == owners.home
+        assert not connections.reset
+
+    simulate(script, seed=2)
+
+
+@pytest.mark.parametrize("direct", [False, True])
+def test_new_connections_follow_the_only_pod_to_a_node_whose_speaker_is_being_replaced(direct):
+    ip = Ip(host=103, mode="layer2", policy="Local", workloads=("mail", "dns"), direct=direct)
+    layout = Layout(nodes=3, recommended=True, ips=(ip,), mail_on="n3")
+    events = (ReplaceSpeaker(node="n2", seconds=40), Update(at=5, workload="mail", node="n2"))
+    outcome = run_story(Story(seed=910244, layout=layout, events=events))
+    assert [violation.detail for violation in outcome.violations] == []
+    assert not outcome.failed
