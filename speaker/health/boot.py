@@ -5,20 +5,20 @@ KubeProxyStarting itself, which speakers of all releases rank alike. It still an
 
 | state    | meaning                            | next state                                            |
 |----------|------------------------------------|-------------------------------------------------------|
-| watching | no recent sign of missing rules    | waiting at a sign                                     |
-| waiting  | the fault is published             | watching, STARTUP_S after the last sign               |
-| over     | for as long as this speaker runs   |                                                       |
+| WATCHING | no recent sign of missing rules    | WAITING at a sign                                     |
+| WAITING  | the fault is published             | WATCHING, STARTUP_S after the last sign               |
+| OVER     | for as long as this speaker runs   |                                                       |
 
 There are three signs: the host has just booted, the health port opens, and kube-proxy's metrics lack a sync. Only the first needs the
 uptime, which says nothing about a node in a container, or one that joins long after its boot.
 
-It is over when the metrics show a sync, when probes pass, and LATE_STARTUP_S after the speaker's start. A proxy without metrics is
+It is OVER when the metrics show a sync, when probes pass, and LATE_STARTUP_S after the speaker's start. A proxy without metrics is
 also trusted if it was healthy from the start. Otherwise every restart of a speaker soon after a boot would move the node's IPs.
 """
 
 from __future__ import annotations
 
-from math import inf
+from enum import Enum, auto
 from typing import Final
 
 from speaker.decide.health import Check, Fault, parse_network
@@ -28,12 +28,22 @@ from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync
 STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 
 
+class _State(Enum):
+    """See the table above."""
+
+    WATCHING = auto()
+    WAITING = auto()
+    OVER = auto()
+
+
 class BootWait:
     """A state machine: failing() must be called again at wake_at(). `uptime_s` is the host's when the speaker starts."""
 
     def __init__(self, now: float, uptime_s: float) -> None:
-        self._over_at = now + LATE_STARTUP_S
-        self._waits_until: float | None = None
+        self._state = _State.WATCHING
+        self._gives_up_at = now + LATE_STARTUP_S
+        self._waits_until = now
+        """When WAITING ends."""
         self._first_sync: FirstSync | None = None
         """The last result of asking the proxy."""
         self._unproven: set[int] | None = None
@@ -48,7 +58,7 @@ class BootWait:
             return
         self._unproven = {address.version for service in world.services.values() for address in service.addresses}
         if not self._unproven or len(world.cluster.nodes) == 1:
-            self._end()
+            self._state = _State.OVER
 
     def proxy_polled(self, first_sync: FirstSync, now: float) -> None:
         """Record what the proxy says about its start."""
@@ -58,13 +68,13 @@ class BootWait:
         self._first_sync = first_sync
         match first_sync:
             case FirstSync.DONE:
-                self._end()
+                self._state = _State.OVER
             case FirstSync.PENDING:
                 self._wait(now)
             case FirstSync.UNKNOWN if before is FirstSync.NOT_STARTED:
                 self._wait(now)
-            case FirstSync.UNKNOWN if before is None or self._waits_until is None:
-                self._end()
+            case FirstSync.UNKNOWN if before is None or self._state is _State.WATCHING:
+                self._state = _State.OVER
 
     def probe_passed(self, fault: Fault) -> None:
         """Record that another node's probe has disproved a fault. A proxy programs each IP family separately."""
@@ -72,26 +82,25 @@ class BootWait:
             return
         self._unproven.discard(parse_network(fault.network).version)
         if not self._unproven:
-            self._end()
+            self._state = _State.OVER
 
     def is_over(self, now: float) -> bool:
         """Return whether the proxy need no longer be asked about its start."""
-        return now >= self._over_at
+        return self._state is _State.OVER or now >= self._gives_up_at
 
     def failing(self, now: float) -> list[Fault]:
         """Return the faults to publish."""
-        if self._waits_until is not None and now >= self._waits_until:
-            self._waits_until = None
-        return [] if self._waits_until is None else [STARTING]
+        if self.is_over(now):
+            self._state = _State.OVER
+        elif now >= self._waits_until:
+            self._state = _State.WATCHING
+        return [STARTING] if self._state is _State.WAITING else []
 
     def wake_at(self) -> float | None:
         """Return when the wait ends; None if the node is not waiting."""
-        return self._waits_until
+        return self._waits_until if self._state is _State.WAITING else None
 
     def _wait(self, now: float) -> None:
         """After STARTUP_S, failed probes keep the IPs of the node's subnets away. They give no verdict on a new routed path."""
-        self._waits_until = min(now + STARTUP_S, self._over_at)
-
-    def _end(self) -> None:
-        self._over_at = -inf
-        self._waits_until = None
+        self._state = _State.WAITING
+        self._waits_until = min(now + STARTUP_S, self._gives_up_at)

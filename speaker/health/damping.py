@@ -1,4 +1,11 @@
-"""Flap damping: which of the failing checks a node publishes, and how the cluster recovers from a fault that all nodes had."""
+"""Keeps a health check that comes and goes from moving IPs back and forth. Pure.
+
+A node publishes its failing checks as faults, and elections then move its IPs. Every move can break connections, so two rules
+delay the move back:
+
+1. A fault stays published for a "hold-down" after its check passes again (Damper).
+2. After a fault that all nodes had, the first to recover waits for the others (CommonFaults).
+"""
 
 from __future__ import annotations
 
@@ -38,7 +45,16 @@ class _Raised:
 
 
 class Damper:
-    """A state machine: update() takes the failing checks, and must be called again at wake_at()."""
+    """Decides which faults this node publishes. Each fault that it knows is in one of four states.
+
+        state       the check   published as   next state
+        delayed     fails                      raised; only lost carrier waits for that, and is forgotten if it returns
+        raised      fails       a fault        held down when the check passes
+        held down   passes      recovering     cleared after the hold-down; raised if the check fails
+        cleared     passes                     forgotten after STABLE_S; raised, with twice the hold-down, if the check fails
+
+    update() takes the failing checks, and must be called again at wake_at().
+    """
 
     def __init__(self) -> None:
         self._raises_at: dict[Fault, float] = {}
@@ -101,6 +117,10 @@ class Damper:
 
 class CommonFaults:
     """Keeps the first node that recovers from a fault of all nodes from taking every IP, only to give most of them back.
+
+        common      every node publishes the fault
+        ending      some nodes have recovered, but still count as faulty
+        forgotten   all have recovered, or the first did COMMON_RECOVERY_S ago
 
     Each speaker applies this to the published reports. Call apply() again at wake_at().
     """

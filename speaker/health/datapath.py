@@ -1,4 +1,7 @@
-"""The state machine of the probes through one node: what to send in each round, and what the replies prove.
+"""Finds out whether another node forwards Service traffic: what to send in each round, and what the replies prove.
+
+An unanswered SYN alone is no proof, because the application may be down. The node is blamed only if the same Service answers
+through another node. The Service that answered last is the "canary", and is tried first.
 
 A probe is a SYN for a Service, sent to the node's MAC address. A control is the same SYN through a third node. A second opinion
 is a probe that a third node sends. Time is counted in rounds, so a speaker that is short of CPU only takes longer.

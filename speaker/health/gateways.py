@@ -1,6 +1,14 @@
-"""Turns a silent gateway into a fault of this node, if another node does better. A pure state machine.
+"""Decides whether it is this node's fault that the gateway of a service VLAN is silent. Pure.
 
-Nodes notice a gateway's death at different times. So each first publishes what it knows, which elections ignore.
+Silence alone is no proof: if the gateway itself is down, moving IPs helps nobody. So each node publishes which gateways may work
+for it, which elections ignore, and compares itself with the others. For each gateway, the node is in one of three states:
+
+    state      meaning                      next state
+    no worse   no other node does better    worse when one does
+    worse      another node does better     failing after CONFIRM_S; no worse if that ends sooner
+    failing    the fault is published       no worse when the gateway no longer counts as unheard
+
+The wait is needed because nodes notice a gateway's death at different times.
 """
 
 from __future__ import annotations

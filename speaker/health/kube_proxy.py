@@ -1,4 +1,11 @@
-"""Evaluates kube-proxy's /healthz and metrics. Its rules keep working while it restarts, so a restart is not a fault."""
+"""Decides from kube-proxy's /healthz and metrics whether this node's Service rules can be trusted. Pure.
+
+A failed health check alone is no fault, for three reasons:
+
+1. The node may have no kube-proxy, as with Cilium.
+2. The rules stay in the kernel while kube-proxy restarts or hangs. They go out of date only when endpoints change.
+3. If kube-proxy fails on every node, moving IPs helps nobody.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +92,16 @@ def parse_metrics(content: bytes, health: Result) -> FirstSync:
 
 
 class ProxyCheck:
-    """`state` is published undamped; `failing` is a fault. A port that never answered is not: there may be no kube-proxy."""
+    """Watches one kube-proxy, which is in one of five states. A healthy answer leads from any of them to synced.
+
+        starting   it has not been `seen` yet, and may still be coming up
+        absent     it has not been seen in time, or its port is filtered; this is no fault
+        synced     its last answer was healthy
+        doubtful   it has been seen, but its last answer was unhealthy or missing
+        failing    while it works on other nodes, it has been doubtful for DOWN_S, or hangs with rules that may be outdated
+
+    `state` is published undamped, and is UNKNOWN unless kube-proxy is starting or synced. Only `failing` is a fault.
+    """
 
     def __init__(self, now: float) -> None:
         self.state = KubeProxyState.STARTING

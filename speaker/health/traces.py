@@ -3,6 +3,14 @@
 An eBPF proxy translates them earlier, in the interface's tc hook. So with its data path probes, each speaker sends a trace
 (metallb_kernel/packets/trace.py) for a Service to the next node. That node watches for it before the tc hook, and after the hook of
 its forwarding rules. A trace that is lost on the network is seen in neither place, and proves nothing.
+
+A trace that arrives and does not reach the second place intact is "taken". The last REMEMBERED traces decide the node's state:
+
+    UNSEEN     there is no result yet
+    SEEN       none was taken
+    BYPASSED   at least TAKEN_MIN were taken
+
+Between the last two, the state stays as it is.
 """
 
 from __future__ import annotations

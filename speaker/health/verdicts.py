@@ -1,4 +1,15 @@
-"""The verdicts of other nodes' probes about this node. One lasts until a probe passes, whoever sends that probe."""
+"""Keeps what other nodes' probes have found out about this node. Pure.
+
+A node cannot test from outside whether it forwards. So another speaker probes it (datapath.py), and reports each failure to it.
+A report that this node accepts is a "verdict", and the node publishes the fault itself. Each fault is in one of three states:
+
+    state   meaning                           next state
+    clear   no report                         heard at a report
+    heard   reports arrive, and move no IP    held at an accepted one; for Unreachable, only after HEARD_S of reports
+    held    the fault is published            clear when a probe passes, or the node no longer serves what was probed
+
+Any node's passing probe counts. An end of the reports does not, because their sender may have died.
+"""
 
 from __future__ import annotations
 
