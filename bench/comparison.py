@@ -1,7 +1,8 @@
-"""Measures the README's table: both installs of this version and MetalLB, in turns, on an otherwise idle machine. Needs root.
+"""Compares both installs of this version with MetalLB, in turns, on an otherwise idle machine. Needs root.
 
 Each turn has a new cluster to itself. MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and
-`speaker`. The tables are written to comparison.md in the output directory.
+`speaker`. The tables are written to comparison.md in the output directory. The first of each mode can be pasted into
+docs/reference/figures.md.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ BGP: Final = Mode(
         "default": "default",
         "recommended": "BFD, graceful restart, direct server return",
         "metallb": "MetalLB, native mode",
-        "metallb-frr": "MetalLB, FRR mode with BFD and graceful restart",
+        "metallb-frr": "MetalLB, FRR mode",
     },
     rows=(
         Row("a rolling update of the Pods, `Local`", "bgp-update", "routed-local"),
@@ -183,7 +184,7 @@ def _wait_until_idle() -> None:
 
 
 def tables(mode: Mode, results: Sequence[Result]) -> str:
-    """Return tables of the harm to clients and of the host's load, with medians and ranges."""
+    """Return the manual's table, and then tables with the ranges of its figures and the host's load."""
     lost = _table_head("seconds lost", mode)
     broken = _table_head("connections broken", mode)
     waits = _table_head("longest wait", mode)
@@ -193,7 +194,28 @@ def tables(mode: Mode, results: Sequence[Result]) -> str:
         if row.target != DNS:  # It has no open connections.
             broken += _figures(row.title, cells, lambda run: run.broken)
             waits += _figures(row.title, cells, _longest_wait_s, " s")
-    return "\n".join((mode.introduction, "", lost, broken, waits, _load_table(mode, results)))
+    return "\n".join((mode.introduction, "", _summary(mode, results), lost, broken, waits, _load_table(mode, results)))
+
+
+def _summary(mode: Mode, results: Sequence[Result]) -> str:
+    table = _table_head("event", mode)
+    for row in mode.rows:
+        cells = [report.runs(results, product, row.scenario, row.target) for product in mode.columns]
+        table += table_line(row.title, [_medians(row, cell) for cell in cells])
+    return table
+
+
+def _medians(row: Row, cell: Sequence[Result]) -> str:
+    """Return "seconds lost / broken connections / longest wait". Of two runs, the worse one counts for each figure."""
+    if not cell:
+        return "not run"
+    lost_s = median_high(_lost_s(run) for run in cell)
+    lost = "no recovery" if math.isinf(lost_s) else f"{lost_s:g} s"
+    if row.target == DNS:
+        return lost
+    broken = median_high(run.broken for run in cell)
+    wait_s = median_high(_longest_wait_s(run) for run in cell)
+    return f"{lost} / {broken} / {wait_s:g} s"
 
 
 def _load_table(mode: Mode, results: Sequence[Result]) -> str:
@@ -220,7 +242,7 @@ def _longest_wait_s(run: Result) -> float:
 
 
 def _table_head(heading: str, mode: Mode) -> str:
-    return table_line(heading, list(mode.columns.values())) + table_line("---", ["---"] * len(mode.columns))
+    return table_line(heading, list(mode.columns.values())) + "|---|" + "---|" * len(mode.columns) + "\n"
 
 
 def _figures(title: str, cells: list[list[Result]], figure: Callable[[Result], float], unit: str = "") -> str:
