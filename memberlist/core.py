@@ -537,7 +537,9 @@ class Core:
                 effects += self._exchanges.push_pull(sender.endpoint, now)
         if self._active_config.extensions.evidence_hold and sender.suspicion is not None:
             # The suspect shows a sign of life, so probe it once more before it can be declared dead.
-            sender.suspicion.heard(now, self._prober.round_s())
+            # The safeguards keep telling it, so one that only sends is deaf. They have set a hold of their own.
+            hold_s = self._prober.round_s() if self._safeguards is None else 0.0
+            sender.suspicion.heard(now, hold_s)
             effects += self._to_effects(self._prober.verify(sender, now), now)
         return effects
 
