@@ -726,8 +726,8 @@ _ALL: Final = (
     Code(
         "LB150",
         "Two owners of a shared IP",
-        "Services share an IP, but their first IPs differ. They have separate elections beside a speaker of MetalLB or of a "
-        "release before 0.7, and without memberlist or node health.",
+        "Services share an IP, but their first IPs differ. They have separate elections beside a speaker of MetalLB or of an "
+        "old release, and without memberlist or node health.",
         "Upgrade all speakers and leave memberlist and node health on, or make the Services share both of their IPs or none.",
         Symptom.WRONG_HOST,
     ),

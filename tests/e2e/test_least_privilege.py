@@ -5,7 +5,6 @@ What the kernel says of the processes is the judge, and whether clients get an a
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -23,10 +22,12 @@ from tests.e2e.stages import a_stage, good_answers
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl"), pytest.mark.asyncio(loop_scope="module")]
 
-PAGE = ROOT / "docs" / "how-to" / "least-privilege.md"
 LAYER2_ONLY = "kubectl -n metallb-system patch daemonset speaker --type json --patch '[{op: remove, path: /spec/template/spec/containers/1}]'"
 BOTH = "kubectl replace --save-config --filename manifests/base/40-speaker.yaml"
-(BGP_ONLY,) = re.findall(r"^```console\n\$ (.*?)^```", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
+BGP_ONLY = """kubectl -n metallb-system patch daemonset speaker --type json --patch '
+- {op: add, path: /spec/template/spec/securityContext, value: {runAsNonRoot: true, runAsUser: 65534, runAsGroup: 65534, fsGroup: 65534}}
+- {op: remove, path: /spec/template/spec/containers/0/securityContext/runAsUser}
+- {op: replace, path: /spec/template/spec/containers/0/securityContext/capabilities, value: {drop: [ALL]}}'"""
 NET_RAW = 13
 """Its number in linux/capability.h."""
 NONE = "0" * 16

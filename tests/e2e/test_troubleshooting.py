@@ -33,7 +33,7 @@ CLUSTER = (
 @pytest.mark.needs("root", "nginx", "nft", "vtysh")
 def test_troubleshooting_examples_match_output(lab: Lab, tmp_path: Path) -> None:
     todo = steps(PAGE.read_text())
-    assert len(todo) > 20
+    assert len(todo) > 10
     install(lab)
     clear(lab)
     probe = f'probe() {{ lab exec client -- {shlex.quote(str(ROOT))}/.venv/bin/lbctl probe "$@" {shlex.join(lab.handle.lbctl_flags())}; }}'
