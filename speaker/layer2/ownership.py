@@ -26,6 +26,9 @@ from speaker.layer2.responder.engine import Engine
 from speaker.layer2.responder.state_machine import Claimed
 from telemetry.log_protocol import Logger
 
+REANNOUNCE_AFTER_S = 0.05
+"""What a node learns as a partition heals, such as that its link is flapping, may cost it its IPs. That must come first."""
+
 
 class SpeakerSource(Protocol):
     """The view of the other speakers, provided by gossip/membership.py."""
@@ -109,6 +112,7 @@ class Ownership:
         self.defense = Defense(sticky_table.me)
         self._healed_partitions = 0
         self._timer = Timer(self._tick)
+        self._reannounce_timer = Timer(self._reannounce)
         self._conflict_reports: list[ConflictReport] = []
 
     def owned(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
@@ -212,6 +216,7 @@ class Ownership:
     def close(self) -> None:
         """Stop replying and announcing."""
         self._timer.cancel()
+        self._reannounce_timer.cancel()
         self._engine.close()
 
     def observe_speakers(self, speakers: Speakers) -> None:
@@ -222,7 +227,11 @@ class Ownership:
         """Announce all IPs once after a network partition heals, because the other side may have announced them too."""
         if healed_partitions != self._healed_partitions:
             self._healed_partitions = healed_partitions
-            self._engine.announce(self._engine.owned(), once=True)
+            self._reannounce_timer.no_later_than(self._loop.time() + REANNOUNCE_AFTER_S)
+
+    def _reannounce(self) -> None:
+        staying = [address for address in self._engine.owned() if address not in self.handover]
+        self._engine.announce(staying, once=True)
 
     def _before_announcing(self, addresses: Collection[IPAddress]) -> None:
         if self._moves is not None:
