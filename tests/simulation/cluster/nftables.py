@@ -107,7 +107,7 @@ class Table:
         return ruleset.script(self.kind, Outline(), self.rules).replace(" counter", f" counter packets {self.counted}")
 
     def contains(self, name: str, element: int) -> bool:
-        return name in self._sets and self._sets[name].get(element, 0) > self._world.loop.now
+        return name in self._sets and self._sets[name].get(element, 0) > self._world.now
 
     def update(self, name: str, element: int, timeout_s: float | None = None) -> None:
         self._sets[name][element] = self._world.now + (timeout_s or self._timeouts_s[name])
