@@ -54,9 +54,9 @@ class Invariants:
             self._report(Breach.RECORDS_OWN_CLIENT, node, packet, Trip([node]))
 
     def _check_served(self, packet: Packet, trip: Trip) -> None:
-        """The packet has reached its server."""
-        server = trip.nodes[-1]
-        is_missing = not _recognises(server, packet) and _was_recording(server)
+        """The packet has reached its server. Rules that keep all packets of a bucket need no sets for it."""
+        *passing, server = trip.nodes
+        is_missing = server in passing and not _recognises(server, packet) and _was_recording(server)
         if not is_missing or server.speaker.process.closed:
             self._unrecorded_since.pop(packet, None)
             return

@@ -8,7 +8,7 @@ import pytest
 from metallb_kernel.netfilter.ruleset import Kind, Ruleset
 from tests.simulation.cluster import story
 from tests.simulation.cluster.invariants import READING_S
-from tests.simulation.cluster.nftables import Table
+from tests.simulation.cluster.nftables import CLIENT_TTL, Table
 from tests.simulation.cluster.outcome import Breach
 from tests.simulation.cluster.plan import FIRST
 from tests.simulation.cluster.run import run_script
@@ -57,6 +57,11 @@ def record_only_new(stage):
     load(stage, "n1", f"{SYN} {RECORD}")
 
 
+def record_only_new_in_a_ring(stage):
+    load(stage, "n1", f"{SYN} {RECORD}", f"ip ttl {CLIENT_TTL} {pass_to('n2')}")
+    load(stage, "n2", pass_to("n1"))
+
+
 def record_own_client(stage):
     table = load(stage, "n3")
     for packet in stage.cluster.nodes["n3"].conntrack:
@@ -100,7 +105,7 @@ def run_with(tamper, *, then=None, recommended=False):
         (dead_end, Breach.DEAD_END, "n3"),
         (drop, Breach.DROPS, "n1"),
         (pass_own, Breach.PASSES_OWN, "n1"),
-        (record_only_new, Breach.DOES_NOT_RECORD, "n1"),
+        (record_only_new_in_a_ring, Breach.DOES_NOT_RECORD, "n1"),
         (record_own_client, Breach.RECORDS_OWN_CLIENT, "n3"),
         (turn_away, Breach.TURNS_AWAY, "n1"),
     ],
@@ -111,8 +116,8 @@ def test_a_violation_is_reported_with_its_node(tamper, breach, node):
     assert any(line.text.startswith(f"{breach.invariant}: {node} ") for line in outcome.timeline)
 
 
-@pytest.mark.parametrize("tamper", [detour, next_hop_dies])
-def test_a_detour_or_a_dead_next_hop_is_no_violation(tamper):
+@pytest.mark.parametrize("tamper", [detour, record_only_new, next_hop_dies])
+def test_harmless_rules_and_a_dead_next_hop_are_no_violation(tamper):
     assert run_with(tamper).violations == []
 
 
