@@ -34,7 +34,7 @@ from lab.waiting import wait_for
 from metallb_kernel.netfilter import ruleset
 from speaker.decide.shares import Shares
 from speaker.steering.forwarding import forward_rules, routes
-from speaker.steering.forwarding.moves import Holders
+from speaker.steering.forwarding.rings import Rings
 
 TARGET: Final = DIRECT + "l2-local"
 FACTOR: Final = 1.5
@@ -72,13 +72,13 @@ def update_rules(services: int) -> Row:
     me, dead, third, *_ = nodes
     device = routes.Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
     placements = [[me, dead, third], *(random.Random(n).sample(list(nodes), 3) for n in range(1, services))]  # noqa: S311
-    rings = [Holders(me, Shares(dict.fromkeys(one, 1)).assignment) for one in placements]
+    all_rings = [Rings(me, Shares(dict.fromkeys(one, 1)).assignment) for one in placements]
 
     def load(without: Collection[NodeName], before: ruleset.Outline) -> ruleset.Ruleset:
         policies = {}
-        for n, (placement, holders) in enumerate(zip(placements, rings, strict=True)):
-            holders.assign(Shares({node: 1 for node in placement if node not in without}).assignment, 0)
-            found = routes.routes(me, holders.rings, nodes.get, shared=True)
+        for n, (placement, rings) in enumerate(zip(placements, all_rings, strict=True)):
+            rings.assign(Shares({node: 1 for node in placement if node not in without}).assignment, 0)
+            found = routes.routes(me, rings.buckets_by_ring, nodes.get, shared=True)
             policies[ip_address("198.18.0.1") + n] = routes.Policy(((device, found),), shared=True)
         rules = forward_rules.render(policies)
         subprocess.check_output(["nft", "--file=-"], input=ruleset.script(forward_rules.KIND, before, rules), text=True)

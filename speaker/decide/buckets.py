@@ -1,23 +1,57 @@
-"""Divides the connections of an IP among nodes. Each connection falls into a bucket, and a set of buckets is a bit mask."""
+"""Divides the connections of an IP among nodes. Each connection falls into a bucket."""
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import shake_128
 from heapq import heapify, heappop, heappush
 from math import ceil, floor, log
 from typing import Final, TypeAlias
 
+import msgspec
+
 from config.model import NodeName
 
 BUCKETS: Final = 256
-ALL: Final = (1 << BUCKETS) - 1
 TOLERANCE: Final = 0.09
 """How far a share may be from its exact size, before rounding. With less, more buckets would move when the weights change."""
 
-Assignment: TypeAlias = Mapping[NodeName, int]
+
+class BucketSet(msgspec.Struct, frozen=True, gc=False):
+    """A set of buckets, with the operators of `frozenset`. Bit n of `mask` stands for bucket n."""
+
+    mask: int = 0
+
+    @classmethod
+    def union(cls, sets: Iterable[BucketSet]) -> BucketSet:
+        """Return the buckets that are in any of the sets."""
+        mask = 0
+        for buckets in sets:
+            mask |= buckets.mask
+        return cls(mask)
+
+    def __or__(self, other: BucketSet) -> BucketSet:
+        return BucketSet(self.mask | other.mask)
+
+    def __and__(self, other: BucketSet) -> BucketSet:
+        return BucketSet(self.mask & other.mask)
+
+    def __sub__(self, other: BucketSet) -> BucketSet:
+        return BucketSet(self.mask & ~other.mask)
+
+    def __contains__(self, bucket: int) -> bool:
+        return bool(self.mask >> bucket & 1)
+
+    def __len__(self) -> int:
+        return self.mask.bit_count()
+
+
+NONE: Final = BucketSet()
+ALL: Final = BucketSet((1 << BUCKETS) - 1)
+
+Assignment: TypeAlias = Mapping[NodeName, BucketSet]
 """The buckets of each node."""
 _Weights: TypeAlias = tuple[tuple[NodeName, int], ...]
 
@@ -40,10 +74,10 @@ def _hashable(weights: Mapping[NodeName, int]) -> _Weights:
 def _assign(weights: _Weights, absent: _Weights, *, even: bool) -> Assignment:
     all_nodes = tuple(sorted(weights + absent))
     with_absent = _assign(all_nodes, (), even=even) if absent else {}
-    masks = {node: with_absent.get(node, 0) for node, _ in weights}
+    masks = {node: with_absent.get(node, NONE).mask for node, _ in weights}
     if masks:
         _deal(masks, dict(weights), even=even)
-    return {node: mask for node, mask in masks.items() if mask}
+    return {node: BucketSet(mask) for node, mask in masks.items() if mask}
 
 
 def _deal(masks: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:

@@ -58,7 +58,7 @@ class Shares(msgspec.Struct, frozen=True):
     @property
     def ratios(self) -> dict[NodeName, float]:
         """The part of the buckets that each node has."""
-        return {node: mask.bit_count() / buckets.BUCKETS for node, mask in self.assignment.items()}
+        return {node: len(share) / buckets.BUCKETS for node, share in self.assignment.items()}
 
     def among(self, weights: Mapping[NodeName, int]) -> Assignment:
         """Return the buckets of each node if only these nodes served."""

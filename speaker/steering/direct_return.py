@@ -70,7 +70,7 @@ class _IpShares(msgspec.Struct):
         """Services on one IP normally have equal shares, so the first by name stands for all.
 
         An IP is `waiting` if any of its Services waits for kube-proxy. Until that ends, this node
-        leaves its own share with the node that served it before (forwarding/moves.py).
+        leaves its own share with the node that served it before (forwarding/placement.py).
         """
         first = self.by_service[min(self.by_service)]
         return replace(first, waiting=True) if self.waiting else first

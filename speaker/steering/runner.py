@@ -22,8 +22,8 @@ from memberlist.effects import Joined, MemberEvent, MessageReceived
 from metallb_kernel.host import HostKernel
 from metallb_kernel.timer import Timer
 from speaker.decide.evidence import Evidence
-from speaker.decide.health import Steers, evidence_counts
-from speaker.decide.plan import Decision, Plan
+from speaker.decide.health import Steers
+from speaker.decide.plan import Plan
 from speaker.decide.shares import Shares
 from speaker.failover.hosts import Hosts
 from speaker.gossip.membership import Membership
@@ -31,10 +31,11 @@ from speaker.health.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.avoider import Avoider
 from speaker.steering.avoidance.endpoints import pod_networks
-from speaker.steering.forwarding import census
-from speaker.steering.forwarding.forwarder import Forwarder
+from speaker.steering.forwarding import messages, older_releases, orders
+from speaker.steering.forwarding.forwarder import Change, Forwarder
+from speaker.steering.forwarding.phase import Event, Phase
 from speaker.steering.loading.kernel import Kernel
-from speaker.steering.loading.loader import TICK_S
+from speaker.steering.loading.loader import TICK_S, Watched
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import OpenPort
 from speaker.steering.reporter import Reporter
@@ -64,6 +65,7 @@ class Steering:
         open_port: OpenPort,
     ) -> None:
         self._on_release: Callable[[], None] = lambda: None
+        self._handing_over: Container[IPAddress] = ()
         self._observer = observer
         self._plan = plan
         self._membership = membership
@@ -75,13 +77,12 @@ class Steering:
         self._timer = Timer(self._step)
         self._avoider_timer = Timer(self._step_avoider)
         self._batches_since_step = 0
-        self._forwarder = Forwarder(observer.world, plan)
+        self._forwarder = Forwarder(observer.world, plan, self._peers)
         self._avoider = Avoider(observer, self._own_node)
-        self.kernel = Kernel(self._forwarder, self._step_unless_deferred, host, proxy, self._own_clients)
+        self.kernel = Kernel(self._on_result, self._step_unless_deferred, host, proxy)
         self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
-        self._complete = self._ready = False
-        self._started = False
-        """Whether the first rules are loaded, also those that waited for a probe."""
+        self._has_backlog = True
+        """Whether some Service waits for its decision."""
         self._loaded_subnets: tuple[int, ...] = ()
         self._gap = ""
         self._gap_inputs: tuple[object, ...] = ()
@@ -94,24 +95,27 @@ class Steering:
     def decided(
         self,
         services: Collection[ServiceKey],
-        changed: Collection[tuple[ServiceKey, Decision | None, Decision | None]],
+        changed: Collection[Change],
         shares: Mapping[IPAddress, Shares],
         *,
         complete: bool,
     ) -> None:
         """Follow the decisions about a batch of `services`. `complete` says that no Service waits for its decision."""
         world = self._observer.world
-        needs_step = bool(changed) or complete != self._complete or self._forwarder.depends_on(world, services, shares)
-        self._complete = complete
+        has_backlog = not complete
+        needs_step = bool(changed) or has_backlog != self._has_backlog or self._forwarder.depends_on(world, services, shares)
+        self._has_backlog = has_backlog
         self.probes.follow(world)
         if any(decision is not None and decision.announce is not None for _, *both in changed for decision in both):
             self._gap_inputs = ()
-        self._forwarder.enabled = self._can_forward()  # The proxy's start may enable it, and let this node win at once.
-        self._forwarder.decided(world, changed, shares, self._peers, self._now(), complete=complete)
+        self._follow_support()  # The proxy's start may enable it, and let this node win at once.
+        self._forwarder.decided(world, changed, shares, self._now())
+        if complete:
+            self._forwarder.advance(Event.PLAN_COMPLETE, self._now())
         self._avoider_timer.no_later_than(self._now())
         if needs_step:
             self._batches_since_step += 1
-            has_waited = self._batches_since_step * IPS_PER_BATCH >= len(self._forwarder.placement.holders)
+            has_waited = self._batches_since_step * IPS_PER_BATCH >= len(self._forwarder.placement.rings)
             only_deletions = bool(services) and world.services.keys().isdisjoint(services)
             is_due = complete or (has_waited and not only_deletions)
             self._timer.no_later_than(self._now() + (0 if is_due else TICK_S))
@@ -119,7 +123,7 @@ class Steering:
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of these IPs."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self._forwarder.announcing(addresses, self._peers, self._now())
+            self._forwarder.announcing(addresses, self._now())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
@@ -129,7 +133,7 @@ class Steering:
 
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
         """Connect layer 2: the IPs that it is handing over, and what to call when IPs may no longer be held."""
-        self._forwarder.census.follow_handovers(handing_over)
+        self._handing_over = handing_over
         self._on_release = on_release
 
     def held_until(self, address: IPAddress) -> float:
@@ -141,21 +145,25 @@ class Steering:
         kernel = self.kernel
         if not kernel.checked.is_set():
             return True
-        if self._started or self._forwarder.inherited.rules:
+        if self._forwarder.phase is Phase.ACTIVE or self._forwarder.inherited.in_rules:
             return False
         if kernel.proxy_problem and not kernel.proxy_starting:
             return False
         return not (kernel.forwarding_problem or kernel.loader.problem)
 
     def _on_event(self, event: MemberEvent) -> None:
-        if isinstance(event, MessageReceived) and (message := census.decode(event.payload)):
+        if isinstance(event, MessageReceived) and (message := messages.decode(event.payload)):
             asyncio.get_running_loop().call_soon(self._received, message)  # An exception would stop memberlist.
-        elif isinstance(event, Joined) and self._forwarder.early:
+        elif isinstance(event, Joined) and self._forwarder.deferred:
             self._step_soon()
 
-    def _received(self, message: census.Query | census.Answer) -> None:
-        self._forwarder.received(message, self._peers, self._now())
+    def _received(self, message: messages.Message) -> None:
+        self._forwarder.received(message, self._now())
         self._step_soon()
+
+    def _on_result(self, result: orders.Result) -> None:
+        self._forwarder.follow_kernel(result, self._handing_over, self._now())
+        self._step_unless_deferred()
 
     def _probed(self) -> None:
         self._gap_inputs = ()
@@ -173,7 +181,7 @@ class Steering:
 
     def _step_unless_deferred(self) -> None:
         """During a backlog each step finds new rules to load, and each load would cause the next step."""
-        is_deferred = self._batches_since_step > 0 and not self._complete
+        is_deferred = self._batches_since_step > 0 and self._has_backlog
         if not is_deferred:
             self._step()
 
@@ -184,20 +192,26 @@ class Steering:
         own_addresses = self._forwarder.neighbors.addresses(self._observer.world.me)
         return [*map(ip_network, own_addresses), *pod_networks(self._own_node())]
 
-    def _can_forward(self) -> bool:
-        return not (self.kernel.proxy_problem or self.kernel.forwarding_problem)
+    def _follow_support(self) -> None:
+        problem = self.kernel.proxy_problem or self.kernel.forwarding_problem
+        self._forwarder.advance(Event.CANNOT_FORWARD if problem else Event.CAN_FORWARD, self._now())
 
     def _is_cut_off(self) -> bool:
         """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
-        hears_no_client = self.kernel.loader.hears_clients is False or not self._forwarder.enabled
+        hears_no_client = self.kernel.loader.hears_clients is False or not self._forwarder.phase.can_forward
         return hears_no_client and self._peers.is_alone()
 
     def _step(self) -> None:
         self._timer.set(self._now() + TICK_S)  # In case it fails.
         self._batches_since_step = 0
         with self._observer.failures.isolate("traffic steering", "updating its rules"):
-            self._decide()
-            times = (self._forwarder.wake_at(), self._avoider.wake_at, self._now() + TICK_S if self._avoider.in_use else None)
+            now = self._now()
+            self._decide(now)
+            times = (
+                self._forwarder.wake_at(now),
+                self._avoider.wake_at,
+                self._now() + TICK_S if self._avoider.in_use else None,
+            )
             self._timer.set(min((at for at in times if at is not None), default=None))
         self._on_release()
 
@@ -220,45 +234,60 @@ class Steering:
         kernel.want(self._avoider.redirects, doomed)
         self._avoider_timer.set(self._now() if self._avoider.is_busy else None)
 
-    def _decide(self) -> None:
-        forwarder, avoider, kernel = self._forwarder, self._avoider, self.kernel
+    def _decide(self, now: float) -> None:
+        forwarder = self._forwarder
+        self._follow_support()
         cut_off = self._is_cut_off()
-        forwarder.step(self._peers, self._now(), enabled=self._can_forward(), cut_off=cut_off)
+        order = forwarder.step(now, cut_off=cut_off)
         self._send()
         self._avoid(cut_off=cut_off)
-        steered = chain(forwarder.placement.holders, (frontend.address for frontend in avoider.redirects.backends))
-        watched = steered if self._peers.is_alone() and forwarder.enabled else ()
-        kernel.loader.want({(device, ip) for ip in watched for device in forwarder.neighbors.devices(ip)})
-        self._hosts.keep(avoider.in_use.union(*(holders.draining for holders in forwarder.placement.holders.values())))
+        self.kernel.loader.carry_out(order, self._to_watch(), self._own_clients())
+        draining = (rings.drains for rings in forwarder.placement.rings.values())
+        self._hosts.keep(self._avoider.in_use.union(*draining))
+        self._follow_loading()
+        self._publish_phase()
         self._report()
 
+    def _to_watch(self) -> Watched:
+        """Return where to listen for clients, to find out whether this node is cut off."""
+        forwarder = self._forwarder
+        if not self._peers.is_alone() or not forwarder.phase.can_forward:
+            return frozenset()
+        redirected = (frontend.address for frontend in self._avoider.redirects.backends)
+        steered = chain(forwarder.placement.rings, redirected)
+        return {(device, ip) for ip in steered for device in forwarder.neighbors.devices(ip)}
+
     def _send(self) -> None:
-        for node, message in self._forwarder.census.take_outbox():
+        for node, message in self._forwarder.take_outbox():
             payload = msgspec.json.encode(message)
             self._membership.send_to_node(node, payload, reliably=len(payload) > DATAGRAM_MAX)
 
-    def _publish_state(self) -> None:
-        forwarder = self._forwarder
+    def _follow_loading(self) -> None:
         probed = self.probes.results
-        works = forwarder.enabled and not self.kernel.loader.problem
-        current = self._rules_are_current()
-        if current or not self._ready:  # Until it is ready, the node gets no new share anyway.
+        is_current = self._rules_are_current()
+        if is_current or not self._forwarder.phase.is_ready:  # Until it is ready, the node gets no new share anyway.
             self._loaded_subnets = probed.evidence.proven
-        self._ready = works and (self._ready or current)
-        awaits_probe = bool(probed.untested and probed.evidence.unproven)
-        self._started = self._ready and (self._started or (current and not awaits_probe))
+        if self.kernel.loader.problem:
+            self._forwarder.advance(Event.UPDATES_FAIL, self._now())
+        elif is_current:
+            awaits_probe = probed.untested and probed.evidence.unproven
+            self._forwarder.advance(Event.RULES_AWAIT_PROBE if awaits_probe else Event.RULES_COMPLETE, self._now())
 
-        steers = Steers.READY if self._ready else Steers.LOADING
-        if not forwarder.enabled:
+    def _publish_phase(self) -> None:
+        phase = self._forwarder.phase
+        probed = self.probes.results
+        health = self._observer.world.cluster.health
+        has_unreportable_fault = probed.problem and not older_releases.reads_probe_results(health)
+        if not phase.can_forward or has_unreportable_fault:
             steers = Steers.NO
-        elif probed.problem and not evidence_counts(self._observer.world.cluster.health):
-            steers = Steers.NO  # Older speakers understand nothing finer.
+        else:
+            steers = Steers.READY if phase.is_ready else Steers.LOADING
         loaded = tuple(subnet for subnet in probed.evidence.proven if subnet in self._loaded_subnets)
         self._publish(steers, replace(probed.evidence, loaded=loaded))
 
     def _rules_are_current(self) -> bool:
         """Shares follow from what this speaker has published, which takes a turn of the reconcile loop."""
-        if not self._complete or self._forwarder.policies != self._forwarder.loaded:
+        if self._has_backlog or self._forwarder.policies != self._forwarder.loaded.in_effect:
             return False
         world = self._observer.world
         published = world.cluster.health.get(world.me)
@@ -269,11 +298,13 @@ class Steering:
         return published.evidence.proven == self.probes.results.evidence.proven
 
     def _report(self) -> None:
-        forwarder, kernel, world = self._forwarder, self.kernel, self._observer.world
+        forwarder = self._forwarder
+        kernel = self.kernel
+        world = self._observer.world
         probed = self.probes.results
-        self._publish_state()
-        if self._complete and self._gap_inputs != (world.cluster, world.links):
-            self._gap_inputs, self._gap = (world.cluster, world.links), forwarder.neighbors.gap(self._plan)
+        if not self._has_backlog and self._gap_inputs != (world.cluster, world.links):
+            self._gap_inputs = (world.cluster, world.links)
+            self._gap = forwarder.neighbors.gap(self._plan)
         pending = probed.untested if probed.evidence.unproven else ""
         broken = kernel.forwarding_problem or kernel.loader.problem or kernel.proxy_problem
         cannot_keep = broken or probed.problem or ("" if pending else self._gap)
@@ -293,4 +324,4 @@ class Steering:
         self._reporter.presumed = kernel.presumption
         reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._peers.members))
         self._reporter.avoided_nodes(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
-        self._reporter.forwarded_connections(forwarder.placement.forwarded())
+        self._reporter.forwarded_connections(forwarder.reports(self._now()).forwarded())

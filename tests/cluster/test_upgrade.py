@@ -216,7 +216,7 @@ def test_upgrade_and_rollback_with_direct_server_return(
         time.sleep(1.5)  # So that the ports last as long as the wait.
         first = next(first_ports)
         reached = {bucket: node for bucket in range(0, buckets.BUCKETS, 10) for node in held.open(1, first + bucket)}
-        return all(shares[node] >> bucket & 1 for bucket, node in reached.items())
+        return all(bucket in shares[node] for bucket, node in reached.items())
 
     def rolled_out() -> bool:
         assert not held.broken()

@@ -16,10 +16,10 @@ from config.model import IPAddress
 from metallb_kernel.host import LINUX
 from metallb_kernel.netfilter.ruleset import Ruleset
 from metallb_kernel.netfilter.table import Table
-from speaker.decide.buckets import ALL
+from speaker.decide.buckets import ALL, BucketSet
 from speaker.steering.forwarding import forward_rules, routes
 from speaker.steering.forwarding.routes import Device, Policy
-from speaker.steering.loading import connections
+from speaker.steering.loading.connections import Connections
 from tests.interop.cable import ip, namespaces
 
 HOSTS = {"a": 1, "b": 2, "c": 3, "router": 4}
@@ -72,7 +72,7 @@ class Network:
         self.stack = ExitStack()
         self.by_mac = False
         self.bypass = routes.NO_BYPASS
-        self.absent = frozenset()
+        self.outdated = frozenset()
 
     def hop(self, node: str) -> routes.Hop:
         return self.devices[node].mac if self.by_mac else self.address(HOSTS[node])
@@ -109,18 +109,18 @@ class Network:
     def announce(self, node: str) -> None:
         run("router", f"ip neighbour replace {self.vip} lladdr {mac(node)} dev eth0")
 
-    async def steer(self, rings: Mapping[str, int] | str, nodes: str = NODES, **options: bool) -> None:
+    async def steer(self, rings: Mapping[str, BucketSet] | str, nodes: str = NODES, **options) -> None:
         """Load the rules for these rings, written as strings of node names, as a speaker does."""
         rings = {tuple(ring): buckets for ring, buckets in ({rings: ALL} if isinstance(rings, str) else rings).items()}
         for node in nodes:
             shared = options.get("shared", False)
-            found = routes.routes(node, rings, self.hop, shared=shared, bypass=self.bypass, absent=self.absent)
+            found = routes.routes(node, rings, self.hop, shared=shared, bypass=self.bypass, outdated=self.outdated)
             policies = {self.vip: Policy(((self.devices[node], found),), **{"udp": True, **options})} if found else {}
             with inside(node):
                 await self.tables[node].check(forward_rules.render(policies))
-                if tracked := {ip: one for ip, one in policies.items() if one.tracks}:
+                if tracked := {ip: one for ip, one in policies.items() if one.inside}:
                     await self.tables[node].load(forward_rules.render_beside_inherited(tracked), partial=True)
-                    await connections.seed(self.tables[node], LINUX.conntrack, {self.vip: ALL}, tracked)
+                    await Connections(self.tables[node], LINUX.conntrack, own_clients=()).seed({self.vip: ALL}, tracked)
                 await self.tables[node].load(forward_rules.render(policies))
 
     async def load(self, node: str, table: Table, rules: Ruleset) -> None:

@@ -16,8 +16,8 @@ from speaker.decide.buckets import ALL
 from speaker.decide.world import Node
 from speaker.layer2.host.links import LinkWatch
 from speaker.steering.forwarding import forward_rules
-from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.neighbors import Neighbors
+from speaker.steering.forwarding.rings import Rings
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import Port
 from tests.interop.steered import HOSTS, NODES, Network, ask, count, counted, inside, mac, nft, run
@@ -65,7 +65,7 @@ async def probed(net, addresses=NODES):
     async def served_by(announcer, holder):
         neighbors = Neighbors(worlds[announcer])
         neighbors.probed(probes[announcer].results)
-        if policy := neighbors.policy(net.vip, Holders(announcer, {holder: ALL}), shared=True, udp=False):
+        if policy := neighbors.policy(net.vip, Rings(announcer, {holder: ALL}), shared=True, udp=False):
             await net.load(announcer, net.tables[announcer], forward_rules.render({net.vip: policy}))
         net.announce(announcer)
         return await ask(await asyncio.wait_for(net.connect(), 60))

@@ -24,12 +24,12 @@ from metallb_kernel.netfilter.flows import Flow, Frontend
 from metallb_kernel.netfilter.program import ENVIRONMENT
 from metallb_kernel.netfilter.ruleset import Ruleset
 from metallb_kernel.netfilter.table import Table
-from speaker.decide.buckets import ALL
+from speaker.decide.buckets import ALL, BucketSet
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import Result
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
-from speaker.steering.forwarding.routes import Policy, UdpBypass
+from speaker.steering.forwarding.routes import Policy, Stance, UdpBypass
 from speaker.steering.loading import support
 from tests.interop.cable import ip, namespaces
 from tests.interop.steered import NODES, Network, ask, ask_udp, count, counted, inside, mac, name, nft, run
@@ -38,7 +38,9 @@ from tests.support.marks import core, long
 
 pytestmark = [core, pytest.mark.needs("root")]
 
-THIRDS = {node: sum(1 << bucket for bucket in range(256) if bucket % 3 == n) for n, node in enumerate(NODES)}
+THIRDS = {
+    node: BucketSet.union(BucketSet(1 << bucket) for bucket in range(256) if bucket % 3 == n) for n, node in enumerate(NODES)
+}
 PORTS = {"a": 40_704, "b": 40_705, "c": 40_706}
 """A client port in each third. The client's IP is in c's."""
 UDP = socket.SOCK_DGRAM
@@ -91,10 +93,22 @@ async def test_connections_reach_a_node_whose_absence_only_some_speakers_have_no
     tcp, udp = await net.connect(), await net.connect(kind=UDP)
     assert await ask_udp(udp) == "b"
     await net.steer("abc", "ac")
-    net.absent = frozenset("b")
+    net.outdated = frozenset("b")
     await net.steer("abc", noticed_by)
     net.announce("a")
     assert (await ask(tcp), await ask_udp(udp), await ask_udp(udp, 3000)) == ("b", "b", "b")
+
+
+@both_families
+async def test_connections_reach_a_node_that_only_the_holder_has_heard_of(net: Network) -> None:
+    net.announce("c")
+    tcp, udp = await net.connect(), await net.connect(kind=UDP)
+    assert await ask_udp(udp) == "c"
+    await net.steer("abc", "ac")
+    await net.steer("ab", "b")
+    net.announce("a")
+    assert (await ask(tcp), await ask_udp(udp), await ask_udp(udp, 3000)) == ("c", "c", "c")
+    assert await ask_udp(await net.connect(kind=UDP)) == "a"
 
 
 FLOOD = """
@@ -119,8 +133,8 @@ async def test_no_packet_escapes_the_rules_while_they_are_replaced(net: Network)
     start_flood(net)
     await until(lambda: counted("c", "arrived"), "the flood")
     for bucket in range(1, 256, 3):
-        moved = 1 << bucket
-        await net.steer({"a": THIRDS["a"] | moved, "b": THIRDS["b"] & ~moved, "c": THIRDS["c"]}, "a", shared=True)
+        moved = BucketSet(1 << bucket)
+        await net.steer({"a": THIRDS["a"] | moved, "b": THIRDS["b"] - moved, "c": THIRDS["c"]}, "a", shared=True)
     assert counted("a", "escaped") == 0
     assert nft("a", "--terse", "list table netdev metallb-py").count("\tmap routes-") <= 2
 
@@ -309,6 +323,32 @@ async def test_a_node_whose_kube_proxy_is_not_ready_returns_the_new_connections_
     await net.steer("ba", "a", shared=True)
     await net.steer("ab", "b", shared=True)  # It still drains older ones.
     assert await ask(await net.connect()) == "a"
+
+
+@both_families
+@both_hops
+@pytest.mark.parametrize("owner", "ab")
+async def test_a_node_that_insists_leaves_new_connections_to_one_with_outdated_rules(net: Network, owner, by_mac) -> None:
+    net.by_mac = by_mac
+    old = await net.connect()
+    await net.steer("a", "b", shared=True, stance=Stance.DECLINES)  # From the time when b had no Pod.
+    await net.steer("ba", "a", shared=True, stance=Stance.INSISTS)
+    net.announce(owner)
+    assert await ask(await net.connect()) == "b"
+    assert await ask_udp(await net.connect(kind=UDP)) == "b"
+    assert await ask(old) == "a"
+
+
+@both_families
+async def test_a_connection_that_has_expired_from_the_sets_is_recognised_once_it_is_used(net: Network) -> None:
+    await net.steer("ab")
+    connection = await net.connect()
+    assert await ask(connection) == "a"
+    nft("a", f"flush set {forward_rules.KIND} open")
+    assert [await ask(connection), await ask(connection)] == ["a", "a"]
+    flow = Flow("tcp", "ESTABLISHED", net.address(2, remote=True), connection.getsockname()[1], net.vip, 80)
+    with inside("a"):
+        assert net.tables["a"].contains("open", [flow.fingerprint])
 
 
 async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:

@@ -319,9 +319,9 @@ def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, s
             await make_sequence(site, clients, seed).play(steps)
         except AssertionError:
             for node, speaker in controls.speakers().items():
-                for ip, holders in speaker.steering.steering._forwarder.placement.holders.items():
-                    rings = [ring for ring, mask in holders.rings.items() if mask >> clients.bucket & 1]
-                    site.note(f"RINGS on {node} for {ip}: {rings}, joining {holders.joining >> clients.bucket & 1}")
+                for ip, rings in speaker.steering.steering._forwarder.placement.rings.items():
+                    found = [ring for ring, buckets in rings.buckets_by_ring.items() if clients.bucket in buckets]
+                    site.note(f"RINGS on {node} for {ip}: {found}, joining {clients.bucket in rings.joining}")
             raise
 
     with ExitStack() as stack:

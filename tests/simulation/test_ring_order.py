@@ -1,4 +1,4 @@
-"""Follows a packet round a ring, through the rules of each node, while one node has no speaker."""
+"""Follows a packet round a ring, through the rules of each node, while their views of it differ."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ NODES_BY_IP = {ip: node for node, ip in NODE_IPS.items()}
 HOLDER = "a"
 
 
-def table_of(node, ring, absent):
-    own_routes = routes(node, {ring: ALL}, NODE_IPS.get, absent=absent)
+def table_of(node, ring, outdated):
+    own_routes = routes(node, {ring: ALL}, NODE_IPS.get, outdated=outdated)
     policy = Policy(((DEVICE, own_routes),), udp=True)
     table = Table(forward_rules.KIND, SimpleNamespace(now=0), random.Random(0))  # noqa: S311
     table.commit(forward_rules.render({VIP: policy}), partial=False)
@@ -32,14 +32,18 @@ def table_of(node, ring, absent):
 
 def path(protocol, ring, without_speaker, noticed_by):
     """Return the nodes that a packet of an unknown flow visits. The node without a speaker has no rules, and keeps it."""
+    outdated = {node: {without_speaker} if node in noticed_by else set() for node in ring}
+    tables = {node: table_of(node, ring, outdated[node]) for node in ring if node != without_speaker}
+    return follow(protocol, HOLDER, tables)
+
+
+def follow(protocol, first, tables):
     packet = Packet(Flow(protocol, "", ip_address("203.0.113.1"), 40_001, VIP, 80))
     packet.reset("ack" if protocol == "tcp" else "")
-    visited = [HOLDER]
-    while visited[-1] != without_speaker:
-        node = visited[-1]
-        table = table_of(node, ring, {without_speaker} if node in noticed_by else set())
+    visited = [first]
+    while visited[-1] in tables:
         packet.mac = MAC
-        verdict = table.run('device "eth0"', packet)
+        verdict = tables[visited[-1]].run('device "eth0"', packet)
         if verdict.to is None:
             break
         visited.append(NODES_BY_IP[verdict.to])
@@ -63,3 +67,10 @@ def test_a_tcp_packet_reaches_a_node_whose_return_only_some_speakers_have_notice
     for count in range(len(others)):
         for noticed_by in combinations(others, count):
             assert path("tcp", ring, without_speaker, noticed_by)[-1] == without_speaker, noticed_by
+
+
+@pytest.mark.parametrize("first", "ab")
+@pytest.mark.parametrize(("ring_on_a", "ring_on_b"), [("abc", "ab"), ("abc", "ba"), ("ab", "bac"), ("abc", "bac")])
+def test_a_tcp_packet_reaches_a_node_that_a_holder_knows_of(first, ring_on_a, ring_on_b):
+    tables = {"a": table_of("a", tuple(ring_on_a), set()), "b": table_of("b", tuple(ring_on_b), set())}
+    assert follow("tcp", first, tables)[-1] == "c"

@@ -65,7 +65,7 @@ def test_a_pause_of_two_seconds_breaks_nothing_and_the_rules_end_with_the_connec
         assert commits(controls) == before
         connections.close(*controls.nodes)
         await asyncio.sleep(10)
-        assert not any(policy.tracks for node in controls.nodes for policy in forwarder_on(node).loaded.values())
+        assert not any(policy.inside for node in controls.nodes for policy in forwarder_on(node).loaded.in_effect.values())
         assert bool(nodes_with_rules(controls)) == direct
 
     simulate(script, seed, direct=direct)
@@ -193,11 +193,7 @@ def test_no_sequence_of_planned_moves_breaks_a_connection(seed, direct):
 
 @pytest.mark.parametrize("direct", [False, True])
 @pytest.mark.parametrize("drained", ["n1", "n2", "n3"] if LONG else ["n1"])
-def test_a_switch_reboot_while_a_node_drains_breaks_nothing(drained, direct, request):
-    if (drained, direct) == ("n1", True):
-        reason = "with direct server return, a packet can miss its node while three speakers merge their rings"
-        request.applymarker(pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
-
+def test_a_switch_reboot_while_a_node_drains_breaks_nothing(drained, direct):
     async def script(controls, _owners, connections):
         controls.set_maintenance(controls.node(drained))
         await asyncio.sleep(3)

@@ -1,1 +1,11 @@
-"""Passes packets to the node that has their connection. Start at forwarder.py. Pure."""
+"""Passes each packet to the node that has its connection. docs/development/steering.md is the specification.
+
+Nothing here does I/O. forwarder.py owns the state, and the other modules are its parts:
+
+    when it acts       phase.py, inheritance.py
+    who has what       placement.py, owners.py, rings.py, drains.py, delays.py, guesses.py
+    the other nodes    peers.py, neighbors.py
+    messages           messages.py, questions.py, reports.py, older_releases.py
+    rings to rules     policies.py, udp_bypass.py, routes.py, route_rules.py, forward_rules.py, families.py
+    loading the rules  orders.py, holds.py; ../loading/ does the work
+"""

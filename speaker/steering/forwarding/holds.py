@@ -1,18 +1,23 @@
-"""Delays the announcement of an IP until its forwarding rules are loaded. Pure."""
+"""Holds the announcement of an IP back until its rules are loaded. Without them, it would reset the others' connections.
+
+In a planned move the last owner serves meanwhile, so the hold lasts until the latest policy is wholly in effect.
+In a failover nobody serves. Any policy since the failure then ends the hold, even while buckets wait for seeding.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 from typing import Final
 
 from config.model import IPAddress
-from speaker.steering.forwarding.routes import Policy
+from speaker.steering.forwarding.orders import RulesLoaded
+from speaker.steering.forwarding.routes import Policies, Policy
 
 HOLD_S: Final = 5.0
-"""The longest that an announcement waits for its rules. Without them it resets connections, so this is only for an nft that hangs."""
+"""The longest hold. It is only for an nft that hangs."""
 LOAD_S: Final = 1.5
-"""The time that is left for loading, which begins with the next repetition of a question."""
+"""The last part of it is for loading, so no answer is awaited then."""
 
 
 class Holds:
@@ -20,39 +25,35 @@ class Holds:
 
     def __init__(self) -> None:
         self.until: dict[IPAddress, float] = {}
-        self._unserved: dict[IPAddress, set[Policy | None]] = {}
-        """The held IPs whose previous owner has failed, each with the policies that were planned since."""
-        self._begun: Mapping[IPAddress, Policy] = {}
+        self._since_failure: dict[IPAddress, set[Policy | None]] = {}
+        """For the IPs in a failover, the policies that were ordered since. None stands for no rules."""
 
-    def hold(self, addresses: Iterable[IPAddress], now: float) -> None:
-        """Hold these IPs, without extending a deadline."""
-        self.until = dict.fromkeys(addresses, now + HOLD_S) | self.until
+    def hold(self, address: IPAddress, now: float, *, is_failover: bool = False) -> None:
+        """Hold an IP, without extending its deadline."""
+        self.until.setdefault(address, now + HOLD_S)
+        if is_failover:
+            self._since_failure[address] = set()
 
-    def owner_failed(self, addresses: Iterable[IPAddress]) -> None:
-        """Record that no node serves these IPs meanwhile."""
-        self._unserved |= {ip: set() for ip in addresses}
-
-    def has_begun(self, planned: Mapping[IPAddress, Policy]) -> None:
-        """Record that these policies are in effect, except in the buckets that wait for conntrack."""
-        self._begun = planned
-
-    def load_by(self, covered: Container[object]) -> float:
-        """Return when rules must be loaded without further answers, so that they are in effect before a hold ends.
-
-        The IPs that are `covered` have rules already.
-        """
-        deadlines = (until for ip, until in self.until.items() if ip not in covered)
+    def load_by(self, with_inherited_rules: Container[object]) -> float:
+        """Return when loading must begin, so that each held IP has some rules by its deadline."""
+        deadlines = (until for ip, until in self.until.items() if ip not in with_inherited_rules)
         return min(deadlines, default=math.inf) - LOAD_S
 
-    def release(self) -> None:
-        """Stop waiting for rules."""
-        self.until.clear()
+    def step(self, ordered: Policies | None, loaded: RulesLoaded, now: float) -> None:
+        """End the holds whose rules are loaded, or whose time is up."""
+        ended = [ip for ip, until in self.until.items() if now >= until]
+        if ordered is not None:
+            ended += [ip for ip in self.until if ordered.get(ip) == loaded.in_effect.get(ip)]
+            for address, policies in self._since_failure.items():
+                policies.add(ordered.get(address))
+        ended += [ip for ip, policies in self._since_failure.items() if loaded.ordered.get(ip) in policies]
+        self._end(ended)
 
-    def step(self, policies: Mapping[IPAddress, Policy] | None, is_loaded: Callable[[IPAddress], bool], now: float) -> None:
-        """While another node serves an IP, there is time to wait for all of its buckets, and for the latest policy."""
-        if policies is not None:
-            for address, planned in self._unserved.items():
-                planned.add(policies.get(address))
-        ready = {ip for ip in self.until if is_loaded(ip) or self._begun.get(ip) in self._unserved.get(ip, ())}
-        self.until = {ip: until for ip, until in self.until.items() if until > now and ip not in ready}
-        self._unserved = {ip: planned for ip, planned in self._unserved.items() if ip in self.until}
+    def end_all(self) -> None:
+        """Stop waiting for rules."""
+        self._end(list(self.until))
+
+    def _end(self, addresses: Iterable[IPAddress]) -> None:
+        for address in addresses:
+            self.until.pop(address, None)
+            self._since_failure.pop(address, None)

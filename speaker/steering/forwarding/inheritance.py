@@ -1,29 +1,39 @@
-"""What a starting speaker finds in the kernel. Pure.
+"""What a starting speaker finds in the kernel.
 
 The speaker before it may have left forwarding rules, and the node may have connections whether or not it had rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
 
 from config.model import IPAddress
 from speaker.steering.forwarding.routes import Hop
 
 
-class Inheritance:
-    """loading/loader.py fills it in."""
+class Inheritance(msgspec.Struct, frozen=True):
+    """What is left of the time before this speaker."""
 
-    def __init__(self) -> None:
-        self.rules: Collection[Hop] = ()
-        """The external IPs and the neighbors in the previous speaker's rules, for as long as those are in effect."""
-        self.connections: set[IPAddress] | None = None
-        """The external IPs with connections that no ring of this speaker covers; None until conntrack has been read.
+    in_rules: frozenset[Hop] = frozenset()
+    """The external IPs and the neighbors that the inherited rules name, until those are replaced."""
+    with_connections: frozenset[IPAddress] | None = None
+    """The external IPs with connections that no ring covers; None until conntrack has been read.
 
-        Those of this node's own Pods need no ring, but cannot be told apart if the CNI ignores the Node's Pod CIDRs.
-        So these count only once there is a sign that clients from outside have come here.
-        """
+    If the CNI ignores the Node's Pod CIDRs, these may all be from the node's own Pods (invariant 2). So they count
+    only with a sign that outside clients came here: inherited rules, shares, or a speaker that expects some here.
+    """
 
     def may_have_connections(self, address: IPAddress) -> bool:
         """Return whether this node may have connections to an IP from before the start."""
-        return address in self.rules or self.connections is None or address in self.connections
+        if self.with_connections is None:
+            return True
+        return address in self.in_rules or address in self.with_connections
+
+    def covered(self, addresses: Iterable[IPAddress]) -> Inheritance:
+        """Return what is left once these IPs have rings."""
+        if not self.with_connections:
+            return self
+        return replace(self, with_connections=self.with_connections.difference(addresses))

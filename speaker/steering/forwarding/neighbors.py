@@ -1,4 +1,4 @@
-"""Remembers where the other nodes are, and so which interface leads to them. Pure."""
+"""Remembers where the other nodes are, and so which interface leads to them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from speaker.layer2 import arrival
 from speaker.steering.bgp import segment
 from speaker.steering.bgp.shares import routed_pool
 from speaker.steering.forwarding import routes
-from speaker.steering.forwarding.moves import Holders
+from speaker.steering.forwarding.rings import Rings
 from speaker.steering.forwarding.routes import NO_BYPASS, Hop, Policy, UdpBypass
 from speaker.steering.probe.results import Results
 
@@ -28,26 +28,35 @@ class Neighbors:
         self._world = world
         self._last_health: dict[NodeName, NodeHealth] = {}
         self._policies: dict[tuple[object, ...], Policy | None] = {}
+        """This and the next two are caches, because each step asks about every IP."""
         self._announcing: dict[PoolName | None, list[Link]] = {}
         self._links: dict[IPAddress, list[Link]] = {}
         self._probed = Results()
 
     def update(self, world: World) -> None:
         """Follow the world."""
-        before, self._world = self._world, world
+        before = self._world
+        self._world = world
         if world.cluster is not before.cluster or world.links is not before.links:
             kept = {node: health for node, health in self._last_health.items() if node in world.cluster.nodes}
-            self._last_health, self._policies = kept | dict(world.cluster.health), {}
+            self._last_health = kept | dict(world.cluster.health)
+            self._policies.clear()
         same_links = world.links is before.links and world.cluster.config is before.cluster.config
         same_node = world.cluster.nodes.get(world.me) == before.cluster.nodes.get(world.me)
-        if not (same_links and same_node) or len(self._links) > 2 * len(world.services):
-            self._announcing, self._links = {}, {}
+        has_deleted_ips = len(self._links) > 2 * len(world.services)
+        if not same_links or not same_node or has_deleted_ips:
+            self._announcing.clear()
+            self._links.clear()
 
     def probed(self, results: Results) -> set[NodeName]:
         """Follow the steering probes; return the nodes that they have newly found on a link."""
-        before, self._probed = self._probed, results
-        self._policies, self._links = {}, {}
-        return {node for key, macs in results.macs.items() for node in macs if node not in before.macs.get(key, ())}
+        newly_found: set[NodeName] = set()
+        for link, macs in results.macs.items():
+            newly_found |= macs.keys() - self._probed.macs.get(link, {}).keys()
+        self._probed = results
+        self._policies.clear()
+        self._links.clear()
+        return newly_found
 
     def links(self, address: IPAddress) -> list[Link]:
         """Return the interfaces that announce an IP, and on which its packets can be forwarded."""
@@ -85,7 +94,8 @@ class Neighbors:
 
     def addresses(self, node: NodeName) -> list[IPAddress]:
         """Return a node's addresses."""
-        known, health = self._world.cluster.nodes.get(node), self._last_health.get(node, NodeHealth())
+        known = self._world.cluster.nodes.get(node)
+        health = self._last_health.get(node, NodeHealth())
         return [*(known.addresses if known else ()), *(own.ip for own in health.addresses)]
 
     def hops(self, node: NodeName) -> list[Hop]:
@@ -102,18 +112,18 @@ class Neighbors:
     def policy(
         self,
         address: IPAddress,
-        holders: Holders,
+        rings: Rings,
         *,
         shared: bool,
         udp: bool,
         bypass: UdpBypass = NO_BYPASS,
-        absent: frozenset[NodeName] = frozenset(),
+        outdated: frozenset[NodeName] = frozenset(),
     ) -> Policy | None:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
         links = self.links(address)
         version = address.version
-        flags = (version, shared, udp, holders.by_client, holders.joining, bypass, absent)
-        key = (flags, tuple(link.index for link in links), *holders.rings.items())
+        flags = (version, shared, udp, rings.by_client, rings.joining, bypass, outdated)
+        key = (flags, tuple(link.index for link in links), *rings.buckets_by_ring.items())
         if key in self._policies:
             return self._policies[key]
         if len(self._policies) >= POLICIES_MAX:
@@ -123,22 +133,27 @@ class Neighbors:
         by_device = []
         for link in links:
             on_link = partial(self._on_link, link, version)
-            some = routes.routes(world.me, holders.rings, on_link, holders.joining, shared=shared, bypass=bypass, absent=absent)
+            some = routes.routes(
+                world.me, rings.buckets_by_ring, on_link, rings.joining, shared=shared, bypass=bypass, outdated=outdated
+            )
             if some:
                 by_device.append((routes.device(link, world.links), some))
-        by_bucket = shared or len(holders.rings) > 1  # The shares still drain after direct server return is turned off.
+        by_bucket = shared or len(rings.buckets_by_ring) > 1  # The shares still drain after direct server return is turned off.
         reports = world.cluster.health.values() if by_bucket else ()
         nodes = frozenset(own.ip for health in reports for own in health.addresses if own.version == version)
-        self._policies[key] = Policy(tuple(by_device), by_bucket, holders.by_client, udp, nodes) if by_device else None
+        self._policies[key] = Policy(tuple(by_device), by_bucket, rings.by_client, udp, nodes) if by_device else None
         return self._policies[key]
 
     def gap(self, plan: Plan) -> str:
         """Return why the connections to one of this node's IPs would not survive its move; empty if they would."""
         for decision in plan.decisions.values():
-            for address in decision.announce.addresses if decision.announce is not None and len(decision.ranking) > 1 else ():
-                if not any(self._on_link(link, address.version, decision.ranking[1]) for link in self.links(address)):
+            if decision.announce is None or len(decision.ranking) <= 1:
+                continue
+            runner_up = decision.ranking[1]
+            for address in decision.announce.addresses:
+                if not any(self._on_link(link, address.version, runner_up) for link in self.links(address)):
                     return (
-                        f"{decision.ranking[1]} would take {address} over, but has no IPv{address.version} address on its network "
+                        f"{runner_up} would take {address} over, but has no IPv{address.version} address on its network "
                         "and does not answer steering probes there"
                     )
         return ""

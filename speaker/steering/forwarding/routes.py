@@ -1,23 +1,21 @@
-"""Turns the rings of an IP into routes: on which interface its packets go to which neighbor. Pure."""
+"""Turns the rings of an IP into routes: on which interface its packets go to which neighbor."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from functools import reduce
-from operator import or_
+from enum import Enum, auto
 from typing import Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
 from config.model import InterfaceName, IPAddress, NodeName
-from speaker.decide.plan import decide
-from speaker.decide.sharing import services_at
-from speaker.decide.world import Link, World
+from speaker.decide.buckets import NONE, BucketSet
+from speaker.decide.world import Link
 from speaker.layer2.arrival import is_valid_in_nftables
-from speaker.steering.forwarding.moves import Ring
+from speaker.steering.forwarding.rings import Ring
 
 Hop: TypeAlias = IPAddress | bytes
 """A neighbor on a link: its IP address there, or its MAC address."""
@@ -34,13 +32,16 @@ NO_BYPASS: Final = UdpBypass()
 
 
 class Lap(msgspec.Struct, frozen=True):
-    """The way round a ring of `size` nodes. `next` follows this node, but a packet that has seen all others goes to `last`."""
+    """This node's part in the way round a ring of `size` nodes."""
 
     next: Hop | None = None
     size: int = 0
     last: Hop | None = None
+    """A draining node with outdated rules. It gets a packet that has seen all others."""
     skips_last: bool = False
-    """Whether `last` would follow this node if it had a speaker."""
+    """Whether `last` would be `next` if its rules were not outdated."""
+    previous: Hop | None = None
+    """On the holder, the node that should end the lap. It gets a packet that comes back too early."""
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -50,7 +51,7 @@ class Route(msgspec.Struct, frozen=True):
     UDP has a lap of its own, which may leave nodes out, and which `by_ports` replaces for some ports.
     """
 
-    buckets: int
+    buckets: BucketSet
     holder: Hop | None
     tcp: Lap = Lap()
     udp: Lap = Lap()
@@ -66,7 +67,7 @@ class Route(msgspec.Struct, frozen=True):
         """The neighbors that it leads to."""
         hops = [self.holder]
         for lap in (self.tcp, self.udp, *dict(self.by_ports).values()):
-            hops += [lap.next, lap.last]
+            hops += [lap.next, lap.last, lap.previous]
         return [hop for hop in hops if hop is not None]
 
 
@@ -77,38 +78,59 @@ class Device(msgspec.Struct, frozen=True):
     mac: bytes
     ports: tuple[tuple[int, InterfaceName], ...]
     incarnation: int = 0
+    """It changes when an interface is created again, so that its hooks are loaded again too."""
     vlan: int = 0
     """The VLAN of a VLAN-aware bridge itself. Its frames may still have their tag at the ports."""
 
 
-class Policy(msgspec.Struct, frozen=True):
-    """What to do with the packets for one IP.
+class Stance(Enum):
+    """What this node does with a new connection that the holder passes back to it."""
 
-    `shared` says that nodes hold shares of it, and `nodes` are then their addresses. `udp` says that a node is known to drain,
-    so that the datagrams of unknown flows go round the ring.
-    """
+    ACCEPTS = auto()
+    """It serves the connection. The holder has not seen the move, or waits for kube-proxy."""
+    DECLINES = auto()
+    """It cannot serve the connection, and leaves it to a node that ACCEPTS."""
+    INSISTS = auto()
+    """The holder must serve it, whatever the stance in its outdated rules."""
+
+
+class Policy(msgspec.Struct, frozen=True):
+    """What to do with the packets for one IP. A bucket without a route stays here."""
 
     routes: tuple[tuple[Device, tuple[Route, ...]], ...]
     shared: bool = False
+    """Whether the buckets may have different holders. New connections are then passed on too."""
     by_client: bool = False
     udp: bool = False
+    """Whether the datagrams of unknown flows go round the ring."""
     nodes: frozenset[IPAddress] = frozenset()
+    """The nodes' addresses. Their packets are health probes, and stay where they were sent."""
     returning: bool = True
-    """Whether all nodes that drain have rules, and so return the packets that they do not know."""
-    declines: bool = False
-    """Whether others may take this node for the holder, although it cannot serve new connections."""
+    """Whether all nodes that drain steer, and so pass on the packets that they do not know."""
+    stance: Stance = Stance.ACCEPTS
 
     @property
-    def passes_on(self) -> int:
+    def devices(self) -> list[Device]:
+        """The interfaces on which packets are passed on."""
+        return [device for device, _ in self.routes]
+
+    @property
+    def all_routes(self) -> list[Route]:
+        """The routes of all interfaces."""
+        return [route for _, routes in self.routes for route in routes]
+
+    @property
+    def inside(self) -> BucketSet:
+        """The buckets whose ring this node shares with another. There, the rules must recognise its connections."""
+        return BucketSet.union(route.buckets for route in self.all_routes if route.in_ring)
+
+    @property
+    def outside(self) -> BucketSet:
         """The buckets whose packets all go to their holder, because this node is not in their ring."""
-        return reduce(
-            or_, (route.buckets for _, routes in self.routes for route in routes if route.holder and not route.in_ring), 0
-        )
+        return BucketSet.union(route.buckets for route in self.all_routes if not route.in_ring)
 
-    @property
-    def tracks(self) -> int:
-        """The buckets in which the rules must know this node's connections."""
-        return reduce(or_, (route.buckets for _, routes in self.routes for route in routes if route.in_ring), 0)
+
+Policies: TypeAlias = Mapping[IPAddress, Policy]
 
 
 def device(link: Link, links: Iterable[Link]) -> Device:
@@ -125,42 +147,46 @@ def device(link: Link, links: Iterable[Link]) -> Device:
 
 def routes(
     me: NodeName,
-    rings: Mapping[Ring, int],
+    rings: Mapping[Ring, BucketSet],
     on_link: Callable[[NodeName], Hop | None],
-    joining: int = 0,
+    joining: BucketSet = NONE,
     *,
     shared: bool = False,
     bypass: UdpBypass = NO_BYPASS,
-    absent: AbstractSet[NodeName] = frozenset(),
+    outdated: AbstractSet[NodeName] = frozenset(),
 ) -> tuple[Route, ...]:
-    """Return the routes on one link, leaving out the nodes that are not on it. The `absent` nodes have no speaker.
+    """Return the routes on one link, leaving out the nodes that are not on it.
 
-    The holder of a `joining` bucket may have no rules yet, so a packet that goes round passes it by. It does get those of its share
-    while the IP is `shared`, because all nodes then have rules.
+    The holder of a `joining` bucket may have no rules for its ring yet, so a lap passes it by (invariant 1). If the IP
+    is `shared`, it has at least an outsider's rules, so packets still go to it first.
     """
 
     def lap(nodes: Ring, holder: NodeName, bypassed: AbstractSet[NodeName] = frozenset()) -> Lap:
-        # The holder may drain other buckets, but is never passed by in its own.
-        others = [node for node in nodes if node != me and on_link(node) and (node == holder or node not in bypassed)]
-        return _lap(me, others, holder, absent, on_link)
+        left_out = {me} | (bypassed - {holder})  # The holder may drain other buckets, but is never passed by in its own.
+        others = [node for node in nodes if node not in left_out and on_link(node)]
+        return _lap(me, others, holder, outdated, on_link)
 
     def route_of(ring: Ring, *, is_joining: bool) -> Route:
         holder = ring[0]
-        passes_to_holder = holder != me and (shared or me not in ring or not is_joining)
-        to_holder = on_link(holder) if passes_to_holder else None
         if me not in ring:
-            return Route(0, to_holder)
-        proven = ring[1:] if is_joining else ring
-        by_ports = tuple((ports, lap(proven, holder, nodes)) for ports, nodes in bypass.by_ports)
-        return Route(0, to_holder, lap(proven, holder), lap(proven, holder, bypass.nodes), by_ports)
+            return Route(NONE, on_link(holder))
+        acts_as_holder = holder == me or (is_joining and not shared)
+        to_holder = None if acts_as_holder else on_link(holder)
+        in_lap = ring[1:] if is_joining else ring
+        by_ports = tuple((ports, lap(in_lap, holder, nodes)) for ports, nodes in bypass.by_ports)
+        return Route(NONE, to_holder, lap(in_lap, holder), lap(in_lap, holder, bypass.nodes), by_ports)
 
-    buckets_by_route: dict[Route, int] = defaultdict(int)
-    for ring, buckets in sorted(rings.items()):
-        for part in filter(None, (buckets & joining, buckets & ~joining)):
-            route = route_of(ring, is_joining=bool(part & joining))
-            drains_here = me in ring[1:] and on_link(ring[0])
-            if route.holder or route.tcp.next or drains_here:
-                buckets_by_route[route] |= part
+    # Rings that lead the same way share a route, which gets its buckets at the end.
+    buckets_by_route: dict[Route, BucketSet] = defaultdict(BucketSet)
+    for ring in sorted(rings):
+        for is_joining, buckets in ((True, rings[ring] & joining), (False, rings[ring] - joining)):
+            if not buckets:
+                continue
+            route = route_of(ring, is_joining=is_joining)
+            passes_on = route.holder or route.tcp.next
+            will_pass_on = me in ring[1:] and on_link(ring[0])  # Seeding can begin while the holder is joining.
+            if passes_on or will_pass_on:
+                buckets_by_route[route] |= buckets
     return tuple(replace(route, buckets=buckets) for route, buckets in buckets_by_route.items())
 
 
@@ -168,30 +194,25 @@ def _lap(
     me: NodeName,
     others: list[NodeName],
     holder: NodeName,
-    absent: AbstractSet[NodeName],
+    outdated: AbstractSet[NodeName],
     on_link: Callable[[NodeName], Hop | None],
 ) -> Lap:
-    """Return the lap in the order of the names, on which all views agree.
+    """Return the lap in the order of the names, on which all speakers agree.
 
-    A node without a speaker has outdated rules or none, so it comes after all other nodes that drain. Speakers notice that at
-    different times. Each one that skips such a node therefore sends it the packet later, and does not rely on another to do so.
+    A draining node with outdated rules may keep every packet, so it comes last (invariant 1). Speakers notice that at
+    different times. Each one that skips such a node therefore sends it the packet later, and relies on no other to do so.
     """
     size = len(others) + 1
     if not others:
         return Lap(None, size)
-    in_order = sorted(others, key=lambda node: (node <= me, node))
-    running = [node for node in in_order if node not in absent]
-    skipped = [node for node in in_order if node in absent and node != holder]
-    following, *_ = running or skipped or in_order
-    if not running or not skipped:
-        return Lap(on_link(following), size)
-    return Lap(on_link(following), size, on_link(skipped[0]), skips_last=skipped[0] == in_order[0])
-
-
-def runners_up(world: World, addresses: Iterable[IPAddress], lost: AbstractSet[NodeName]) -> Mapping[IPAddress, list[NodeName]]:
-    """Return the node that announces each IP while this one is away: first if the lost nodes were there, then without them."""
-    present = (world.cluster.members or frozenset()) - {world.me}
-    memberships = dict.fromkeys((present.union(lost), present))
-    views = [replace(world, cluster=replace(world.cluster, members=members)) for members in memberships]
-    decisions = {ip: [decide(service, view) for view in views for service in services_at(ip, world)] for ip in addresses}
-    return {ip: [decision.winner for decision in decisions[ip] if decision.winner] for ip in decisions}
+    after_me = sorted(node for node in others if node > me)
+    before_me = sorted(node for node in others if node < me)
+    in_order = after_me + before_me
+    current = [node for node in in_order if node not in outdated]
+    skipped = [node for node in in_order if node in outdated and node != holder]
+    if current and skipped:
+        return Lap(on_link(current[0]), size, last=on_link(skipped[0]), skips_last=skipped[0] == in_order[0])
+    if me == holder and len(current) > 1:  # A node that has not heard of the last one yet passes it by.
+        return Lap(on_link(current[0]), size, previous=on_link(current[-1]))
+    following, *_ = current or skipped or [holder]
+    return Lap(on_link(following), size)

@@ -4,89 +4,87 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping
-from typing import Final, TypeAlias
+from dataclasses import dataclass
+from typing import Final
 
 from config.model import IPAddress
 from config.networks import Network
 from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.flows import Flow
+from speaker.decide.buckets import BucketSet
 from speaker.steering.forwarding import forward_rules
-from speaker.steering.forwarding.routes import Policy
+from speaker.steering.forwarding.routes import Policies
 
 ELEMENTS_AT_ONCE: Final = 5000
 """How many go into one commit. A change of the rules waits for at most one such commit."""
 
-Buckets: TypeAlias = Mapping[IPAddress, int]
 
+@dataclass(frozen=True, slots=True)
+class Connections:
+    """The connections that this node serves. Those of its `own_clients` never pass the rules, and are left out (invariant 2)."""
 
-async def seed(table: NftTable, conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> None:
-    """Add this node's open connections in these buckets to the sets."""
-    elements: dict[str, list[str]] = defaultdict(list)
-    async for flows in _flows_in(conntrack, buckets, policies):
-        for flow in flows:
-            if not flow.ended:
-                name, element = forward_rules.element(flow, policies[flow.address])
-                elements[name].append(element)
-        full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
-        for name in full_sets:
-            await table.add(name, elements.pop(name))
-    for name, batch in elements.items():
-        await table.add(name, batch)
+    table: NftTable
+    conntrack: Conntrack
+    own_clients: Collection[Network]
 
+    async def addresses_in_use(self, addresses: Collection[IPAddress]) -> frozenset[IPAddress]:
+        """Return those of the IPs that have an open connection."""
+        in_use: set[IPAddress] = set()
+        async for flows in self._flows_to(addresses):
+            in_use.update(flow.address for flow in flows if not flow.ended)
+        return frozenset(in_use)
 
-async def addresses_in_use(
-    conntrack: Conntrack, addresses: Collection[IPAddress], own_clients: Collection[Network]
-) -> set[IPAddress]:
-    """Return those of the IPs to which a client from outside has an open connection through this node."""
-    in_use: set[IPAddress] = set()
-    async for flows in conntrack.flows_to(addresses):
-        for flow in flows:
-            is_news = not flow.ended and flow.address not in in_use
-            if is_news and not _starts_here(flow, own_clients):
-                in_use.add(flow.address)
-    return in_use
+    async def seed(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> None:
+        """Add the open connections in these buckets to the sets."""
+        elements: dict[str, list[str]] = defaultdict(list)
+        async for flows in self._flows_to(buckets):
+            for flow in flows:
+                policy = policies[flow.address]
+                if not flow.ended and flow.bucket(by_client=policy.by_client) in buckets[flow.address]:
+                    name, element = forward_rules.element(flow, policy)
+                    elements[name].append(element)
+            full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
+            for name in full_sets:
+                await self.table.add(name, elements.pop(name))
+        for name, batch in elements.items():
+            await self.table.add(name, batch)
 
+    async def count(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> dict[IPAddress, Counter[int]]:
+        """Return how many connections each of these buckets has: those that conntrack has and whose packets still pass.
 
-def _starts_here(flow: Flow, own_clients: Collection[Network]) -> bool:
-    if flow.client == flow.address:  # With IPVS the external IP is a local address, so the node connects from it.
-        return True
-    return any(flow.client in network for network in own_clients)
+        Those that the server has reset are removed from the sets. The rules see only the client's packets, and have missed that.
+        """
 
+        def bucket_of(flow: Flow) -> int:
+            return flow.bucket(by_client=policies[flow.address].by_client)
 
-async def count(
-    table: NftTable, conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]
-) -> Mapping[IPAddress, Counter[int]]:
-    """Return how many connections each of these buckets has: those that conntrack has and whose packets still pass.
+        counts = {ip: Counter[int]() for ip in buckets}
+        stale: dict[str, set[int]] = {"open": set(), "opening": set()}
+        async for batch in self._flows_to(buckets):
+            flows = [flow for flow in batch if bucket_of(flow) in buckets[flow.address]]
+            for flow in self._still_passing(flows):
+                counts[flow.address][bucket_of(flow)] += 1
+            reset = {flow.fingerprint for flow in flows if flow.state == "CLOSE"}
+            for name, fingerprints in stale.items():
+                if len(fingerprints) < ELEMENTS_AT_ONCE:
+                    unnoticed = reset - self.table.contains("closing", reset)
+                    fingerprints.update(self.table.contains(name, unnoticed))
+        for name, fingerprints in stale.items():
+            await self.table.discard(name, fingerprints)
+        return counts
 
-    Connections that the server has reset are removed from the sets. The rules see only the client's packets, and so have missed that.
-    """
-    counts = {ip: Counter[int]() for ip in buckets}
-    stale: dict[str, set[int]] = {"open": set(), "opening": set()}
-    async for flows in _flows_in(conntrack, buckets, policies):
+    def _still_passing(self, flows: list[Flow]) -> list[Flow]:
         live = {flow.fingerprint: flow for flow in flows if not flow.ended}
-        open_keys = table.contains("open", live)
-        closing_keys = table.contains("closing", live.keys() - open_keys)
-        for key in open_keys | closing_keys:
-            flow = live[key]
-            counts[flow.address][_bucket(flow, policies)] += 1
-        reset = {flow.fingerprint for flow in flows if flow.state == "CLOSE"}
-        for name, stale_keys in stale.items():
-            if len(stale_keys) < ELEMENTS_AT_ONCE:
-                unnoticed = reset - table.contains("closing", reset)
-                stale_keys.update(table.contains(name, unnoticed))
-    for name, stale_keys in stale.items():
-        await table.discard(name, stale_keys)
-    return counts
+        in_open = self.table.contains("open", live)
+        in_closing = self.table.contains("closing", live.keys() - in_open)
+        return [live[fingerprint] for fingerprint in in_open | in_closing]
 
+    async def _flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
+        async for flows in self.conntrack.flows_to(addresses):
+            yield [flow for flow in flows if not self._starts_here(flow)]
 
-def _bucket(flow: Flow, policies: Mapping[IPAddress, Policy]) -> int:
-    return flow.bucket(by_client=policies[flow.address].by_client)
-
-
-async def _flows_in(conntrack: Conntrack, buckets: Buckets, policies: Mapping[IPAddress, Policy]) -> AsyncIterator[list[Flow]]:
-    def is_wanted(flow: Flow) -> bool:
-        bit = 1 << _bucket(flow, policies)
-        return bool(buckets[flow.address] & bit)
-
-    async for flows in conntrack.flows_to(buckets):
-        yield [flow for flow in flows if is_wanted(flow)]
+    def _starts_here(self, flow: Flow) -> bool:
+        for network in self.own_clients:
+            if flow.client in network:
+                return True
+        return flow.client == flow.address  # With IPVS the external IP is a local address, so the node connects from it.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Final
 
 from config.model import IPAddress
-from config.networks import Network
 from metallb_kernel.host import HostKernel
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.ruleset import Ruleset
@@ -19,12 +18,12 @@ from speaker.health.proxy_client import ProxyClient
 from speaker.health.traces import Reach
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.avoidance.endpoints import Redirects
-from speaker.steering.forwarding import forward_rules
-from speaker.steering.forwarding.census import CENSUS_S
-from speaker.steering.forwarding.forwarder import Forwarder
+from speaker.steering.forwarding import forward_rules, orders
 from speaker.steering.loading import support
 from speaker.steering.loading.job import LONGEST_RETRY_S, Job
 from speaker.steering.loading.loader import TICK_S, Loader
+
+PROXY_POLL_S: Final = 2.0
 
 NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
 BYPASSED: Final = "packets for Services are translated or dropped before they reach nftables, as by an eBPF proxy"
@@ -32,15 +31,14 @@ UNSEEN: Final = "no probe has shown yet that packets for Services reach nftables
 
 
 class Kernel:
-    """Each `problem` is empty while that part works. `changed` is called after anything here has changed."""
+    """Each `problem` is empty while that part works. `report` gets the loader's results, and `changed` all other changes."""
 
     def __init__(
         self,
-        forwarder: Forwarder,
+        report: Callable[[orders.Result], None],
         changed: Callable[[], None],
         host: HostKernel,
         proxy: ProxyClient,
-        own_clients: Callable[[], Collection[Network]],
     ) -> None:
         self.checked = asyncio.Event()
         self.forwarding_problem = "it is starting"
@@ -55,7 +53,7 @@ class Kernel:
         self._now = asyncio.get_running_loop().time
         self._forwarding = host.open_table(forward_rules.KIND)
         self._avoiding = host.open_table(avoid_rules.KIND)
-        self.loader = Loader(forwarder, self._forwarding, host.conntrack, changed, own_clients)
+        self.loader = Loader(self._forwarding, host.conntrack, report, changed)
         self._avoid_wake = asyncio.Event()
         self._redirects = Redirects()
         self._doomed: AbstractSet[tuple[Frontend, IPAddress]] = frozenset()
@@ -111,7 +109,7 @@ class Kernel:
         """Make those checks, for a speaker without node health."""
         while True:
             self.proxy_polled(await self._proxy.get_healthz(), starting=False)
-            await asyncio.sleep(CENSUS_S)
+            await asyncio.sleep(PROXY_POLL_S)
 
     async def stop(self, *, replaced: bool) -> None:
         """Remove the tables. If another speaker will take this one's place, packets are passed on until the lease ends."""

@@ -10,6 +10,7 @@ from metallb_kernel.host import Conntrack, NftTable
 from metallb_kernel.netfilter.flows import Frontend
 from metallb_kernel.netfilter.program import ProgramError
 from metallb_kernel.netfilter.ruleset import Ruleset
+from speaker.decide.buckets import BucketSet
 from speaker.steering.avoidance import avoid_rules
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Lap, Policy, Route
@@ -21,7 +22,7 @@ async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
     """Return why packets cannot be passed to other nodes, or an empty string."""
     # A sample that uses every kind of rule.
     loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
-    routes = (Route(1, _IP, Lap(bytes(6), 3, _IP)),)
+    routes = (Route(BucketSet(1), _IP, Lap(bytes(6), 3, _IP)),)
     policy = Policy(((loopback, routes),), shared=True, udp=True, nodes=frozenset({_IP}))
     rules = forward_rules.render({_IP: policy})
     return await _obstacle(table, conntrack, rules, "the netdev family, nft_fwd_netdev and nft_hash")

@@ -16,8 +16,8 @@ from speaker.decide.world import Node, TrafficPolicy
 from speaker.health.report import Report, cluster_health
 from speaker.steering.bgp import segment
 from speaker.steering.direct_return import DirectReturn
-from speaker.steering.forwarding.moves import Holders
 from speaker.steering.forwarding.neighbors import Neighbors
+from speaker.steering.forwarding.rings import Rings
 from speaker.steering.probe import targets
 from tests.support.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
 
@@ -82,7 +82,7 @@ def test_unfit_node_loses_only_its_own_share(health, reason):
     shares = synced(world(c=health)).shares[IP]
     assert reason in shares.left_out["c"]
     assert set(shares.assignment) == {"a", "b"}
-    assert all(before[node] & ~shares.assignment[node] == 0 for node in "ab")
+    assert all(not before[node] - shares.assignment[node] for node in "ab")
 
 
 def test_router_restart_moves_no_share():
@@ -171,9 +171,9 @@ def test_unplugged_node_gets_packets_until_its_session_fails(health, forwards):
     assert targets.unplugged_subnets(world(links=(replace(UPLINK, carrier=False),))) == set(UNPLUGGED.unplugged)
     neighbors = Neighbors(world())
     neighbors.update(world(c=replace(health, evidence=UNPLUGGED)))
-    holders = Holders("a", {"a": ALL})
-    holders.add("c", ALL, 0)
-    assert bool(neighbors.policy(IP, holders, shared=True, udp=True)) == forwards
+    rings = Rings("a", {"a": ALL})
+    rings.add("c", ALL, 0)
+    assert bool(neighbors.policy(IP, rings, shared=True, udp=True)) == forwards
 
 
 @pytest.mark.parametrize(
@@ -194,14 +194,14 @@ def test_link_with_carrier_is_unplugged_if_both_bgp_and_the_probes_fail(peer, he
 
 
 def test_full_ring_keeps_this_node_and_drops_guesses_first():
-    holders = Holders("me", {"me": ALL})
+    rings = Rings("me", {"me": ALL})
     for node in "abcdef":
-        holders.assign({node: ALL}, 0)
-    assert list(holders.rings) == [("f", "e", "d", "c", "me")]
-    holders.remove("c", 0)
-    holders.add("guess", ALL, 0)
-    holders.add("answered", ALL, 0)
-    assert list(holders.rings) == [("f", "e", "d", "me", "answered")]
+        rings.assign({node: ALL}, 0)
+    assert list(rings.buckets_by_ring) == [("f", "e", "d", "c", "me")]
+    rings.remove("c", ALL, 0)
+    rings.add("guess", ALL, 0)
+    rings.add("answered", ALL, 0)
+    assert list(rings.buckets_by_ring) == [("f", "e", "d", "me", "answered")]
 
 
 def test_older_speaker_is_not_expected_to_answer_probes():

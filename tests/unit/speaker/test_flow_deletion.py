@@ -4,12 +4,9 @@ import pytest
 
 from lab.waiting import until
 from metallb_kernel.host import LINUX
-from speaker.decide.plan import Plan
 from speaker.health.proxy_client import ProxyClient
 from speaker.steering.avoidance.endpoints import Redirects
-from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
-from tests.support.builders_speaker import a_world
 from tests.support.wires import at_work
 from tests.unit.metallb_kernel.programs import FAIL, FLOWS, install_conntrack
 
@@ -21,7 +18,7 @@ async def test_a_failed_deletion_is_retried_unless_the_node_has_returned(tmp_pat
     deleted.touch()
     install_conntrack(tmp_path, monkeypatch, f"[ -e {repaired} ] || {{ {FAIL}; }}; echo ${{5#*=}} >> {deleted}")
     kernel, redirects = (
-        Kernel(Forwarder(a_world(), Plan()), lambda: None, LINUX, ProxyClient(), own_clients=list),
+        Kernel(lambda _: None, lambda: None, LINUX, ProxyClient()),
         Redirects(flows=dict.fromkeys(FLOWS, "b")),
     )
 

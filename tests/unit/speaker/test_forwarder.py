@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from metallb_kernel.netfilter import flows, ruleset
 from metallb_kernel.netfilter.flows import Flow, Frontend
-from speaker.decide.buckets import ALL
+from speaker.decide.buckets import ALL, NONE, BucketSet
 from speaker.decide.health import Check, Fault, NodeHealth, Steers
 from speaker.decide.peer_table import Event
 from speaker.decide.plan import Plan, decide
@@ -20,12 +20,15 @@ from speaker.decide.shares import Shares
 from speaker.decide.world import Link, TrafficPolicy
 from speaker.layer2 import arrival
 from speaker.steering.avoidance import avoid_rules
-from speaker.steering.forwarding import census, forward_rules, routes
-from speaker.steering.forwarding.census import CENSUS_S, RELOAD_S, Answer, Query
+from speaker.steering.forwarding import forward_rules, messages, phase, routes
+from speaker.steering.forwarding.drains import CATCH_UP_S, ROUND_S
 from speaker.steering.forwarding.forward_rules import IDLE_S
 from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.forwarding.holds import HOLD_S
-from speaker.steering.forwarding.moves import Holders
+from speaker.steering.forwarding.messages import Answer, Query
+from speaker.steering.forwarding.orders import ConnectionsFound, Counted, RulesFound, RulesLoaded
+from speaker.steering.forwarding.phase import Phase
+from speaker.steering.forwarding.rings import Rings
 from speaker.steering.forwarding.routes import Lap, Route
 from tests.support.builders_speaker import ETH0, ETH1, MAC, VIP, a_service, a_world
 from tests.unit.speaker.peers import a_table
@@ -34,6 +37,7 @@ SERVICE = a_service(ready_on="a b c")
 FIRST, SECOND, THIRD = decide(SERVICE, a_world("a b c", SERVICE)).ranking
 IPS = {node: ip_address(f"192.0.2.{n}") for n, node in enumerate((FIRST, SECOND, THIRD), 1)}
 LINK = Link(1, ETH0, MAC, subnets=(ip_network("192.0.2.0/24"),))
+ONE = BucketSet(1)
 FLOW = Flow("tcp", "ESTABLISHED", ip_address("203.0.113.1"), 40_001, VIP, 80)
 
 
@@ -43,11 +47,30 @@ class Node:
     def __init__(self, me: str, *, inherited=(), connections=(), service=SERVICE) -> None:
         self.me, self.service, self.now, self.plan = me, service, 0.0, Plan()
         self.health = {node: NodeHealth(addresses=(ip_interface(f"{ip}/24"),), steers=Steers.READY) for node, ip in IPS.items()}
-        self.hosts = a_table(members=IPS.keys() - {me})
-        self.forwarder = Forwarder(a_world(me=me), self.plan)
-        self.forwarder.enabled = True
-        self.forwarder.inherited.rules = inherited
-        self.forwarder.inherited.connections = None if connections is None else set(connections)
+        self._hosts = a_table(members=IPS.keys() - {me})
+        self.outbox = []
+        self.purged = []
+        self.forwarder = Forwarder(a_world(me=me), self.plan, self._hosts)
+        self.forwarder.advance(phase.Event.CAN_FORWARD, self.now)
+        self.kernel_reports(RulesFound(frozenset(inherited)))
+        if connections is not None:
+            self.kernel_reports(ConnectionsFound(frozenset(connections)))
+
+    @property
+    def hosts(self):
+        return self._hosts
+
+    @hosts.setter
+    def hosts(self, table) -> None:
+        """The forwarder keeps its table, so that one gets the new content."""
+        vars(self._hosts).update(vars(table))
+
+    @property
+    def loaded(self):
+        return self.forwarder.loaded.in_effect
+
+    def kernel_reports(self, result, handing_over=()) -> None:
+        self.forwarder.follow_kernel(result, handing_over, self.now)
 
     def elect(self, *candidates: str, shares=None, sharers=(), nodes=None) -> None:
         world = a_world("a b c", self.service, *sharers, me=self.me, members=" ".join(candidates), links=(LINK,), node=nodes)
@@ -55,19 +78,28 @@ class Node:
         before, after = self.plan.decisions.get(self.service.key), decide(self.service, world)
         self.plan.adopt(after)
         self.hosts.follow_cluster(world.cluster)
-        self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.hosts, self.now, complete=True)
+        self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.now)
+        self.forwarder.advance(phase.Event.PLAN_COMPLETE, self.now)
+
+    def order(self, seconds: float = 0):
+        """Take a step, but load no rules."""
+        self.now += seconds
+        order = self.forwarder.step(self.now, cut_off=self.hosts.is_alone())
+        self.outbox += self.forwarder.take_outbox()
+        self.purged += order.to_purge
+        return order
 
     def step(self, seconds: float = 0) -> list[Route]:
-        self.now += seconds
-        for _ in range(2):
-            self.forwarder.step(self.hosts, self.now, cut_off=self.hosts.is_alone())
-            self.forwarder.loaded = self.forwarder.policies or {}
-        return [route for policy in self.forwarder.loaded.values() for _, some in policy.routes for route in some]
+        policies = self.order(seconds).policies
+        if policies is not None and (policies != self.loaded or self.forwarder.phase is Phase.TAKING_OVER):
+            self.kernel_reports(RulesLoaded(policies, policies))
+            self.order()
+        return [route for policy in self.loaded.values() for route in policy.all_routes]
 
     def hears(self, message: Query | Answer) -> list:
-        self.forwarder.census.outbox.clear()
-        self.forwarder.received(census.decode(msgspec.json.encode(message)), self.hosts, self.now)
-        return self.forwarder.census.outbox
+        self.forwarder.received(messages.decode(msgspec.json.encode(message)), self.now)
+        self.outbox[:] = self.forwarder.take_outbox()
+        return self.outbox
 
 
 def udp_service(name: str, ready_on: str, *ports: int):
@@ -78,7 +110,7 @@ def udp_next(node: Node, port: int):
     """Return where a node passes the datagrams of unknown flows to this port."""
     (route,) = node.step()
     following = next((lap.next for ports, lap in route.by_ports if port in ports), route.udp.next)
-    return following if node.forwarder.loaded[VIP].udp else None
+    return following if node.loaded[VIP].udp else None
 
 
 def after_a_move(me: str = SECOND, **options) -> Node:
@@ -88,17 +120,17 @@ def after_a_move(me: str = SECOND, **options) -> Node:
     node.step(2 * IDLE_S)
     node.elect(SECOND, THIRD)
     if me == SECOND:
-        node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL:x}"}))
+        node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL.mask:x}"}))
     return node
 
 
 def test_an_ip_is_held_until_its_rules_are_loaded_but_not_for_ever() -> None:
     node = after_a_move()
-    node.forwarder.step(node.hosts, node.now)
+    node.order()
     assert node.forwarder.holds.until == {VIP: node.now + HOLD_S}
     assert (node.step(), node.forwarder.holds.until) == ([Route(ALL, None, Lap(IPS[FIRST], 2), Lap(IPS[FIRST], 2))], {})
     stuck = after_a_move()
-    stuck.forwarder.step(stuck.hosts, stuck.now + HOLD_S)
+    stuck.order(HOLD_S)
     assert not stuck.forwarder.holds.until
 
 
@@ -108,24 +140,24 @@ def test_a_failover_does_not_wait_for_a_policy_that_changed_while_its_rules_were
     node.elect(*IPS)
     node.hosts = a_table(members={THIRD} if failed else {FIRST, THIRD})
     node.elect(SECOND, THIRD)
-    node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL:x}"}))
-    node.forwarder.step(node.hosts, node.now)
+    node.hears(Answer(FIRST, {}, {str(VIP): f"{ALL.mask:x}"}))
+    node.order()
     loading = node.forwarder.policies
-    node.hears(Answer(THIRD, {}, {str(VIP): f"{ALL:x}"}))
-    node.forwarder.step(node.hosts, node.now)
+    node.hears(Answer(THIRD, {}, {str(VIP): f"{ALL.mask:x}"}))
+    node.order()
     assert node.forwarder.policies != loading
     assert VIP in node.forwarder.holds.until
-    node.forwarder.has_loaded(loading, node.now, planned=loading)
-    node.forwarder.step(node.hosts, node.now)
+    node.kernel_reports(RulesLoaded(loading, loading))
+    node.order()
     assert (VIP in node.forwarder.holds.until) != failed
 
 
 def test_a_node_that_never_had_the_ip_makes_no_rules_and_sleeps() -> None:
     node = after_a_move(THIRD)
-    assert (node.step(), node.forwarder.wake_at(), node.forwarder.census.outbox) == ([], None, [])
+    assert (node.step(), node.forwarder.wake_at(node.now), node.outbox) == ([], None, [])
 
 
-ALL_BUCKETS = {str(VIP): f"{ALL:x}"}
+ALL_BUCKETS = {str(VIP): f"{ALL.mask:x}"}
 NO_BUCKETS = {str(VIP): "0"}
 
 
@@ -135,7 +167,7 @@ def test_a_starting_speaker_asks_all_speakers_and_passes_packets_to_those_with_c
     node.elect(*IPS)
     survey = Query(FIRST, (str(VIP),), joining=True, survey=True)
     assert node.step() == []
-    assert dict(node.forwarder.census.outbox) == {SECOND: survey, THIRD: survey}
+    assert dict(node.outbox) == {SECOND: survey, THIRD: survey}
     for other in (SECOND, THIRD):
         assert VIP in node.forwarder.holds.until
         node.hears(Answer(other, {}, ALL_BUCKETS if other == draining else NO_BUCKETS))
@@ -155,7 +187,7 @@ def test_inherited_rules_stay_while_a_node_that_they_lead_to_is_stalled() -> Non
     node = Node(FIRST, inherited={VIP, IPS[THIRD]})
     node.elect(*IPS)
     node.hears(Answer(SECOND, {}, NO_BUCKETS))
-    node.step(RELOAD_S - 1)
+    node.step(CATCH_UP_S - 1)
     assert node.forwarder.policies is None
     node.step(1)
     assert node.forwarder.policies == {}
@@ -170,24 +202,27 @@ def test_a_runner_up_without_steering_gets_packets_until_another_node_is_known_t
     assert [(route.tcp.next, route.tcp.size) for route in node.step()] == [(IPS[THIRD], 2)]
 
 
-@pytest.mark.parametrize(("connections", "survey", "buckets"), [({VIP}, False, ALL), ((), False, 0), ({VIP}, True, 0)])
+@pytest.mark.parametrize(("connections", "survey", "buckets"), [({VIP}, False, ALL), ((), False, NONE), ({VIP}, True, NONE)])
 def test_a_starting_speaker_reads_conntrack_before_it_denies_connections(connections, survey, buckets) -> None:
     """In a survey they do not count, because those of the node's own Pods would put every node into the ring."""
     node = Node(FIRST, connections=None)
     node.elect(SECOND, THIRD)
-    assert list(node.forwarder.to_look_up()) == [VIP]
+    assert list(node.order().to_look_up) == [VIP]
     outbox = node.hears(Query(SECOND, (str(VIP),), joining=True, survey=survey))
     assert bool(outbox) == survey
-    node.forwarder.inherited.connections = set(connections)
+    node.kernel_reports(ConnectionsFound(frozenset(connections)))
     node.step()
-    assert node.forwarder.to_look_up() is None
-    node.step(CENSUS_S)
+    node.step(ROUND_S)
     assert reports(outbox) == [(SECOND, buckets)]
 
 
-def reports(outbox: list) -> list[tuple[str, int]]:
+def reports(outbox: list) -> list[tuple[str, BucketSet]]:
     """Return the recipient and the buckets of each answer about VIP."""
-    return [(to, message.masks[VIP]) for to, message in outbox if isinstance(message, Answer) and VIP in message.masks]
+    return [
+        (to, message.buckets_by_ip[VIP])
+        for to, message in outbox
+        if isinstance(message, Answer) and VIP in message.buckets_by_ip
+    ]
 
 
 def test_a_node_reports_connections_from_before_its_start_only_once_its_rules_lead_round_the_ring() -> None:
@@ -203,7 +238,7 @@ def test_a_node_reports_connections_from_before_its_start_only_once_its_rules_le
     assert outbox == [(FIRST, question)]
 
     node.hears(Answer(FIRST, {}, ALL_BUCKETS))
-    node.forwarder.step(node.hosts, node.now)
+    node.order()
     assert reports(outbox) == [], "the rules are not loaded yet"
 
     (route,) = node.step()
@@ -221,7 +256,7 @@ def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:
     next_owner.elect(THIRD)
     next_owner.hears(answer)
     next_owner.step()
-    assert next_owner.forwarder.placement.holders[VIP].draining.keys() == {FIRST, SECOND}
+    assert next_owner.forwarder.placement.rings[VIP].drains.keys() == {FIRST, SECOND}
 
 
 def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it() -> None:
@@ -234,7 +269,7 @@ def test_a_query_that_overtakes_the_join_of_its_sender_is_answered_once_after_it
     assert answers == []
     node.hosts = a_table(members={FIRST, THIRD})
     node.step()
-    assert [(to, one.masks) for to, one in answers] == [(FIRST, {VIP: ALL})]
+    assert [(to, one.buckets_by_ip) for to, one in answers] == [(FIRST, {VIP: ALL})]
 
 
 @pytest.mark.parametrize("inherited", [(), {VIP}])
@@ -243,15 +278,16 @@ def test_a_starting_speaker_answers_only_when_it_has_a_plan_and_its_own_rules(in
     outbox = node.hears(Query(SECOND, (str(VIP),), joining=True))
 
     def answers() -> list:
-        node.step(CENSUS_S)
-        return [(to, one.masks) for to, one in outbox if isinstance(one, Answer)]
+        node.order(PATIENCE_S)  # The survey ends.
+        node.order()
+        return [(to, one.buckets_by_ip) for to, one in outbox if isinstance(one, Answer)]
 
     assert answers() == []
     node.elect(*IPS)
-    node.forwarder.census.flush((), node.now)  # The survey ends.
     if inherited:
+        node.hears(Answer(SECOND, {}, NO_BUCKETS))
         assert answers() == []
-        node.forwarder.has_loaded(node.forwarder.policies, node.now, planned=node.forwarder.policies)
+        node.step()
     assert answers() == [(SECOND, {VIP: ALL})]
 
 
@@ -259,12 +295,12 @@ def test_a_speaker_takes_over_the_rules_of_its_predecessor() -> None:
     node = Node(SECOND, inherited={VIP, IPS[FIRST]})
     node.elect(SECOND, THIRD)
     node.step()
-    assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.forwarder.census.outbox
+    assert (FIRST, Query(SECOND, (str(VIP),), joining=True)) in node.outbox
     node.hears(Answer(THIRD, {}, NO_BUCKETS))
-    node.forwarder.step(node.hosts, 0.1)
+    node.order(0.1)
     assert node.forwarder.policies is None
-    node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL:x}"}))
-    assert (node.step(), node.forwarder.placement.forwarded()) == (
+    node.hears(Answer(FIRST, {str(VIP): 3}, {str(VIP): f"{ALL.mask:x}"}))
+    assert (node.step(), node.forwarder.reports(node.now).forwarded()) == (
         [Route(ALL, None, Lap(IPS[FIRST], 2), Lap(IPS[FIRST], 2))],
         {VIP: {FIRST: 3}},
     )
@@ -288,8 +324,8 @@ def test_packets_go_to_a_previous_owner_until_it_is_lost_or_broken_for_this_ip(h
     node.elect(SECOND, THIRD)
     node.step()
     assert node.step(lasts_s - 0.1)
-    assert node.forwarder.loaded[VIP].udp
-    assert node.forwarder.wake_at() <= node.now + CENSUS_S
+    assert node.loaded[VIP].udp
+    assert node.forwarder.wake_at(node.now) <= node.now + ROUND_S
     assert not node.step(0.2)
 
 
@@ -304,7 +340,7 @@ def test_a_speaker_of_release_0_4_drains_when_its_count_is_zero_but_not_on_an_ea
 def test_a_speaker_of_release_0_4_that_never_had_the_ip_gets_no_packets_after_a_known_move() -> None:
     node = after_a_move()
     passing = node.step()
-    node.forwarder.announcing([VIP], node.hosts, node.now)
+    node.forwarder.announcing([VIP], node.now)
     node.hears(Answer(THIRD, {}))
     assert node.step() == passing
 
@@ -314,17 +350,20 @@ def test_a_previous_owner_reports_its_connections_and_leaves_when_it_has_none_an
     assert node.step() == [Route(ALL, None, Lap(None, 1), Lap(None, 1))], "the new owner may have no rules yet"
     node.hears(Query(SECOND, (str(VIP),)))
     assert node.step() == [Route(ALL, IPS[SECOND], Lap(IPS[SECOND], 2), Lap(IPS[SECOND], 2))]
-    node.forwarder.census.counted({ip: Counter([1]) for ip in node.forwarder.to_count()}, node.now, node.now)
-    answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL:x}"}))
+    node.kernel_reports(Counted({ip: Counter([1]) for ip in node.forwarder.to_count()}, node.now))
+    answer = (SECOND, Answer(FIRST, {str(VIP): 1}, {str(VIP): f"{ALL.mask:x}"}))
     assert node.hears(Query(SECOND)) == [answer]
-    node.forwarder.census.outbox.clear()
-    node.step(CENSUS_S)
-    assert node.forwarder.census.outbox == [answer]
-    for handing_over, buckets, passes in (({VIP}, ALL, True), ((), 0, True), ((), 0, False)):  # It says so before its rules go.
-        node.forwarder.census.follow_handovers(handing_over)
-        node.forwarder.census.counted({VIP: Counter()}, node.now, node.now)
-        assert bool(node.step(CENSUS_S)) == passes
-        assert node.hears(Query(SECOND, (str(VIP),)))[0][1].masks == {VIP: buckets}
+    node.outbox.clear()
+    node.step(ROUND_S)
+    assert node.outbox == [answer]
+    for handing_over, buckets, passes in (
+        ({VIP}, ALL, True),
+        ((), NONE, True),
+        ((), NONE, False),
+    ):  # It says so before its rules go.
+        node.kernel_reports(Counted({VIP: Counter()}, node.now), handing_over)
+        assert bool(node.step(ROUND_S)) == passes
+        assert node.hears(Query(SECOND, (str(VIP),)))[0][1].buckets_by_ip == {VIP: buckets}
 
 
 @pytest.mark.parametrize(
@@ -338,8 +377,8 @@ def test_udp_goes_only_to_a_node_that_returns_new_flows_and_has_an_endpoint(
     node.health[FIRST] = replace(node.health[FIRST], steers=steers)
     node.elect(SECOND, THIRD)
     node.step()
-    assert node.forwarder.loaded[VIP].udp == udp
-    assert node.forwarder.loaded[VIP].returning == (steers is Steers.READY)
+    assert node.loaded[VIP].udp == udp
+    assert node.loaded[VIP].returning == (steers is Steers.READY)
 
 
 @pytest.mark.parametrize("other_ports", [(), (443,)], ids=["TCP sharer", "UDP sharer"])
@@ -379,10 +418,10 @@ def test_udp_skips_a_node_whose_speaker_stops_in_planned_work(state: str) -> Non
 
 def test_a_runner_up_that_does_not_answer_gets_no_packets_while_another_node_drains() -> None:
     node = after_a_move()
-    assert node.forwarder.placement.fresh == {VIP: ALL}
-    node.forwarder.announcing([VIP], node.hosts, node.now)
-    node.step(CENSUS_S)
-    assert (node.forwarder.placement.holders[VIP].draining.keys(), node.forwarder.loaded[VIP].udp) == ({FIRST}, True)
+    assert node.order().fresh == {VIP: ALL}
+    node.forwarder.announcing([VIP], node.now)
+    node.step(ROUND_S)
+    assert (node.forwarder.placement.rings[VIP].drains.keys(), node.loaded[VIP].udp) == ({FIRST}, True)
 
 
 @pytest.mark.parametrize(
@@ -396,7 +435,7 @@ def test_a_runner_up_that_cannot_be_asked_gets_no_packets_while_another_node_dra
     node = after_a_move()
     to_previous_owner = node.step()
     node.hosts = hosts
-    node.forwarder.announcing([VIP], node.hosts, node.now)
+    node.forwarder.announcing([VIP], node.now)
     assert node.step() == to_previous_owner
 
 
@@ -416,7 +455,7 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     node.elect(SECOND, THIRD)
     assert node.step() == [Route(shares.assignment[THIRD], None, Lap(IPS[THIRD], 2), Lap(IPS[THIRD], 2))]
     gone = [(SERVICE.key, node.plan.decisions[SERVICE.key], None)]
-    node.forwarder.decided(a_world(me=SECOND), gone, {}, node.hosts, node.now, complete=True)
+    node.forwarder.decided(a_world(me=SECOND), gone, {}, node.now)
     assert not node.step()
 
 
@@ -425,12 +464,12 @@ def test_deleting_one_of_two_services_on_an_ip_changes_nothing_for_the_other() -
     both = a_world("a b c", SERVICE, other, me=SECOND, members=f"{SECOND} {THIRD}", links=(LINK,))
     alone = a_world("a b c", SERVICE, me=SECOND, members=f"{SECOND} {THIRD}", links=(LINK,))
     decision = decide(other, both)
-    node.forwarder.decided(both, [(other.key, None, decision)], {}, node.hosts, node.now, complete=True)
-    node.forwarder.decided(alone, [(other.key, decision, None)], {}, node.hosts, node.now, complete=True)
+    node.forwarder.decided(both, [(other.key, None, decision)], {}, node.now)
+    node.forwarder.decided(alone, [(other.key, decision, None)], {}, node.now)
     node.step()
-    assert node.forwarder.loaded[VIP].udp
-    node.forwarder.announcing([VIP], node.hosts, node.now)
-    assert THIRD in node.forwarder.census.asking, "it would have been the interim owner"
+    assert node.loaded[VIP].udp
+    node.forwarder.announcing([VIP], node.now)
+    assert THIRD in node.forwarder.questions.awaited, "it would have been the interim owner"
 
 
 def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> None:
@@ -439,7 +478,7 @@ def test_a_share_goes_back_to_its_last_holder_until_kube_proxy_is_ready() -> Non
     own = shares.assignment[THIRD]
     assert [one.holder for one in node.step() if one.buckets & own] == [IPS[SECOND]]
     node.elect(SECOND, THIRD, shares={VIP: replace(shares, waiting=False)})
-    assert Route(own, None, Lap(IPS[SECOND], 2), Lap(IPS[SECOND], 2)) in node.step(CENSUS_S)
+    assert Route(own, None, Lap(IPS[SECOND], 2), Lap(IPS[SECOND], 2)) in node.step(ROUND_S)
 
 
 def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
@@ -450,20 +489,20 @@ def test_a_restarted_speaker_keeps_its_share_while_it_asks_kube_proxy() -> None:
 
 
 def test_a_holder_that_is_new_to_some_rings_still_gets_the_packets_of_the_others() -> None:
-    holders = Holders(FIRST, {FIRST: ALL})
-    holders.add(SECOND, 1, now=0)
-    holders.assign({SECOND: ALL}, now=0)
-    found = routes.routes(FIRST, holders.rings, IPS.get, holders.joining)
-    assert {one.buckets: one.holder for one in found} == {1: IPS[SECOND], ALL - 1: None}
+    rings = Rings(FIRST, {FIRST: ALL})
+    rings.add(SECOND, ONE, now=0)
+    rings.assign({SECOND: ALL}, now=0)
+    found = routes.routes(FIRST, rings.buckets_by_ring, IPS.get, rings.joining)
+    assert {one.buckets: one.holder for one in found} == {ONE: IPS[SECOND], ALL - ONE: None}
 
 
-@pytest.mark.parametrize(("seconds_early", "is_in_lap"), [(0.1, True), (CENSUS_S, False)])
+@pytest.mark.parametrize(("seconds_early", "is_in_lap"), [(0.1, True), (ROUND_S, False)])
 def test_a_holder_may_report_its_rules_just_before_this_node_sees_the_move(seconds_early, is_in_lap) -> None:
     node = Node(FIRST)
     node.elect(*IPS, shares={VIP: Shares({FIRST: 1, THIRD: 1})})
     node.step(PATIENCE_S)
     shares = Shares(dict.fromkeys(IPS, 1))
-    node.hears(Query(SECOND, (str(VIP),), buckets={str(VIP): f"{shares.assignment[SECOND]:x}"}))
+    node.hears(Query(SECOND, (str(VIP),), buckets={str(VIP): f"{shares.assignment[SECOND].mask:x}"}))
     node.step(seconds_early)
     node.elect(*IPS, shares={VIP: shares})
     (moved,) = (route for route in node.step() if route.holder == IPS[SECOND] and route.in_ring)
@@ -474,30 +513,21 @@ def test_a_node_that_is_about_to_leave_a_ring_does_not_report_rules_for_it() -> 
     node = after_a_move(FIRST)
     node.hears(Query(SECOND, (str(VIP),)))
     node.hears(Answer(THIRD, {}, ALL_BUCKETS))
-    node.step(CENSUS_S)
-    node.forwarder.census.counted({VIP: Counter()}, node.now, node.now)
-    node.forwarder.census.outbox.clear()
+    node.step(ROUND_S)
+    node.kernel_reports(Counted({VIP: Counter()}, node.now))
+    node.outbox.clear()
     node.step()
-    queries = [message for _, message in node.forwarder.census.outbox if isinstance(message, Query)]
+    queries = [message for _, message in node.outbox if isinstance(message, Query)]
     assert queries == [Query(FIRST, (str(VIP),), buckets=NO_BUCKETS)]
 
 
 def test_after_a_bgp_ip_has_lost_its_shares_a_node_reports_only_the_rings_that_it_was_in() -> None:
-    node = Node(FIRST)
     shares = Shares(dict.fromkeys(IPS, 1), routed=True)
-    placement = node.forwarder.placement
-    placement.holders[VIP] = Holders(FIRST, shares.assignment)
-    placement.shares = {VIP: shares}
-
-    def reported() -> int:
-        node.forwarder.census.answer(SECOND, {VIP: False}, joining=True)
-        _, answer = node.forwarder.census.outbox.pop()
-        return answer.masks[VIP]
-
-    placement.share({}, frozenset(), node.now, follow=True, starting=False)
-    assert reported() == shares.assignment[FIRST]
-    placement.share({VIP: shares}, frozenset(), node.now, follow=True, starting=False)
-    assert reported() == ALL
+    rings = Rings(FIRST, shares.assignment)
+    rings.unshare(now=0)
+    assert rings.promised() == shares.assignment[FIRST]
+    rings.assign(shares.assignment, now=0)
+    assert rings.promised() == ALL
 
 
 def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rules() -> None:
@@ -507,7 +537,7 @@ def test_while_former_shares_drain_a_new_owner_gets_no_packets_before_it_has_rul
     node.hears(Answer(THIRD, {}, {str(VIP): "0"}))
     node.elect(SECOND, THIRD)
     node.elect(*IPS)
-    assert [one.holder for one in node.step(CENSUS_S)] == [None, None]
+    assert [one.holder for one in node.step(ROUND_S)] == [None, None]
     node.hears(Query(FIRST, (str(VIP),)))
     assert {one.holder for one in node.step()} == {IPS[FIRST]}
 
@@ -523,17 +553,17 @@ def test_a_first_share_waits_for_its_holders_rules_while_another_node_drains() -
 def test_the_ips_of_a_lost_node_are_purged_of_closed_connections_once() -> None:
     node = after_a_move()
     node.step()
-    assert not node.forwarder.take_orphaned()
+    assert not node.purged
     node.hosts = a_table(members={THIRD})
-    for expected in ({VIP}, set()):
-        node.step()
-        assert node.forwarder.take_orphaned() == expected
+    node.step()
+    node.step()
+    assert node.purged == [VIP]
 
 
 def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:
-    holders = Holders("a", {"a": 1, "b": ALL - 1})
-    holders.rehash(by_client=True, now=0)
-    assert holders.rings == {("a", "b"): 1, ("b", "a"): ALL - 1}
+    rings = Rings("a", {"a": ONE, "b": ALL - ONE})
+    rings.rehash(by_client=True, now=0)
+    assert rings.buckets_by_ring == {("a", "b"): ONE, ("b", "a"): ALL - ONE}
 
 
 def test_a_successor_without_an_address_on_the_network_is_a_gap() -> None:
@@ -557,7 +587,7 @@ def test_packets_are_expected_on_the_ips_subnet_and_taken_at_a_bridges_ports() -
     [b"", b"{}", msgspec.json.encode(Query("a", ("web",))), msgspec.json.encode(Answer("a", {}, {str(VIP): "all"}))],
 )
 def test_malformed_messages_are_ignored(payload: bytes) -> None:
-    assert census.decode(payload) is None
+    assert messages.decode(payload) is None
 
 
 def test_only_flows_to_the_ips_are_read_from_conntrack() -> None:
@@ -573,7 +603,7 @@ def test_every_set_and_map_has_a_name_and_typeof_for_the_sake_of_older_nft() -> 
     node = after_a_move()
     node.step()
     device = routes.device(LINK, ())
-    passing = forward_rules.render(node.forwarder.loaded, {}, {(device, VIP)})
+    passing = forward_rules.render(node.loaded, {}, {(device, VIP)})
     avoiding = avoid_rules.render({Frontend(VIP, "tcp", 80): ((VIP, 80),)})
     text = ruleset.script(forward_rules.KIND, ruleset.Outline(), passing) + ruleset.script(
         avoid_rules.KIND, ruleset.Outline(), avoiding
@@ -591,9 +621,14 @@ def test_a_connection_counts_as_open_while_it_is_offloaded_to_a_flowtable(column
 
 @pytest.mark.parametrize(
     ("absent", "expected"),
-    [("", Lap(b"b", 4)), ("b", Lap(b"c", 4, b"b", skips_last=True)), ("c", Lap(b"b", 4, b"c")), ("bcd", Lap(b"b", 4))],
+    [
+        ("", Lap(b"b", 4, previous=b"d")),
+        ("b", Lap(b"c", 4, b"b", skips_last=True)),
+        ("c", Lap(b"b", 4, b"c")),
+        ("bcd", Lap(b"b", 4)),
+    ],
 )
 def test_a_lap_leaves_a_node_without_a_speaker_for_last(absent, expected):
     """Such a node may have no rule that passes the packet on."""
-    (route,) = routes.routes("a", {tuple("abcd"): 1}, str.encode, absent=set(absent))
+    (route,) = routes.routes("a", {tuple("abcd"): ALL}, str.encode, outdated=set(absent))
     assert route.tcp == route.udp == expected

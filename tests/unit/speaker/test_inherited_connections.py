@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from metallb_kernel.netfilter.flows import Flow
-from speaker.steering.loading.connections import addresses_in_use
+from speaker.steering.loading.connections import Connections
 
 OWN_CLIENTS = [ip_network(text) for text in ("192.0.2.3", "198.18.3.0/24", "2001:db8:3::/64")]
 
@@ -28,5 +28,5 @@ async def test_only_clients_from_outside_the_node_count(client, external_ip, cou
     async def flows_to(_addresses):
         yield [Flow("tcp", "ESTABLISHED", ip_address(client), 40_000, address, 80)]
 
-    in_use = await addresses_in_use(SimpleNamespace(flows_to=flows_to), [address], OWN_CLIENTS)
+    in_use = await Connections(None, SimpleNamespace(flows_to=flows_to), OWN_CLIENTS).addresses_in_use([address])
     assert (address in in_use) == counts

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from prometheus_client import Gauge
 
 from speaker.decide import buckets, shares
-from speaker.decide.buckets import ALL, BUCKETS
+from speaker.decide.buckets import ALL, BUCKETS, NONE, BucketSet
 from speaker.decide.evidence import EVERY_RANGE, Evidence
 from speaker.decide.health import Check, Fault, NodeHealth, Rules, Steers
 from speaker.decide.plan import Plan, decide
@@ -34,8 +34,10 @@ def world(*services: Service, **health: NodeHealth) -> World:
 def test_every_bucket_has_one_node_and_a_node_that_fails_changes_only_its_own(weights: dict[str, int]) -> None:
     before, (first, *rest) = buckets.assign(weights), weights
     after = buckets.assign({node: weights[node] for node in reversed(rest)}, {first: weights[first]})
-    assert sum(before.values()) == sum(after.values()) == ALL
-    assert all(before.get(node, 0) & ~after.get(node, 0) == 0 for node in rest)
+    for assignment in (before, after):
+        assert BucketSet.union(assignment.values()) == ALL
+        assert sum(map(len, assignment.values())) == BUCKETS
+    assert all(not before.get(node, NONE) - after.get(node, NONE) for node in rest)
 
 
 @pytest.mark.parametrize(("count", "ratio"), [(3, 1.25), (10, 1.25), (50, 1.5)])
@@ -44,9 +46,9 @@ def test_shares_are_even_and_few_buckets_move_between_the_nodes_that_stay(count:
     for cluster in range(10):
         nodes = [f"rack{cluster}-node{one}" for one in range(count)]
         before, after = (buckets.assign(dict.fromkeys(some, 1)) for some in (nodes, nodes[1:]))
-        sizes = [before[node].bit_count() for node in nodes]
+        sizes = [len(before[node]) for node in nodes]
         assert max(sizes) <= ratio * min(sizes)
-        moved += sum((before[node] & ~mask).bit_count() for node, mask in after.items())
+        moved += sum(len(before[node] - share) for node, share in after.items())
     assert moved / 10 < 0.05 * BUCKETS
 
 
@@ -54,12 +56,12 @@ def test_shares_are_bounded_only_once_no_speaker_of_release_0_5_is_left() -> Non
     new, old = replace(HEALTHY, rules=max(Rules)), replace(HEALTHY, rules=Rules.BALANCE_ACROSS_POOLS)
     found = [shares.shares(SERVICE, SERVICE.addresses[0], "a", world(a=new, b=new, c=last)) for last in (old, new)]
     assert [one.even for one in found] == [False, True]
-    sizes = [[mask.bit_count() for mask in one.among({f"n{n}": 1 for n in range(1, 11)}).values()] for one in found]
+    sizes = [[len(share) for share in one.among({f"n{n}": 1 for n in range(1, 11)}).values()] for one in found]
     assert [max(some) > 2 * min(some) for some in sizes] == [True, False]
 
 
 def test_shares_follow_the_weights_and_are_the_same_in_every_release() -> None:
-    found = {node: mask.bit_count() for node, mask in buckets.assign({"n1": 1, "n2": 2, "n3": 1}).items()}
+    found = {node: len(share) for node, share in buckets.assign({"n1": 1, "n2": 2, "n3": 1}).items()}
     assert found == {"n1": 58, "n2": 137, "n3": 61}
     assert abs(found["n2"] / BUCKETS - 0.5) < 0.07
 

@@ -3,13 +3,10 @@
 import pytest
 
 from metallb_kernel.host import LINUX
-from speaker.decide.plan import Plan
 from speaker.health.kube_proxy import LATE_STARTUP_S, ProxyCheck, Result
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.report import KubeProxyState
-from speaker.steering.forwarding.forwarder import Forwarder
 from speaker.steering.loading.kernel import Kernel
-from tests.support.builders_speaker import a_world
 
 
 @pytest.mark.parametrize(
@@ -22,7 +19,7 @@ from tests.support.builders_speaker import a_world
     ],
 )
 async def test_a_kube_proxy_that_is_slow_at_boot_does_not_turn_steering_off(polls, steers):
-    kernel, check = Kernel(Forwarder(a_world("a"), Plan()), lambda: None, LINUX, ProxyClient(), own_clients=list), ProxyCheck(0)
+    kernel, check = Kernel(lambda _: None, lambda: None, LINUX, ProxyClient()), ProxyCheck(0)
     for now, result in polls.items():
         check.polled(result, now, endpoints=0, works_elsewhere=True)
         kernel.proxy_polled(result, check.state is KubeProxyState.STARTING)

@@ -1,5 +1,4 @@
-about: A node returns with a late kube-proxy. The owner then holds its ARP replies for about a second, which a new client notices.
-fails_with: 'boot with stale endpoints: layer 2 requests fail'
+about: A node returns with a late kube-proxy. Its speaker does not steer yet, so the owner must not hold its ARP replies for an answer.
 sequential: true
 seed: 176
 layout:

@@ -5,14 +5,15 @@ from ipaddress import ip_address
 from msgspec.structs import replace
 
 from metallb_kernel.netfilter import ruleset
+from speaker.decide.buckets import BucketSet
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Lap, Policy, Route
-from speaker.steering.forwarding.tracking import Tracking
+from speaker.steering.loading.seeding import Seeding
 from tests.support.builders_speaker import MAC, VIP
 
 PEER = ip_address("192.0.2.2")
 DEVICE = Device("eth0", MAC, ((2, "eth0"),))
-GAINED, LOST = Route(1, None, Lap(PEER, 2)), Route(2, PEER, Lap(PEER, 2))
+GAINED, LOST = Route(BucketSet(1), None, Lap(PEER, 2)), Route(BucketSet(2), PEER, Lap(PEER, 2))
 
 
 def policies(*routes, ip=VIP, **options):
@@ -20,36 +21,36 @@ def policies(*routes, ip=VIP, **options):
 
 
 def test_only_buckets_with_older_connections_wait_for_conntrack():
-    tracking, wanted = Tracking(), policies(GAINED, LOST)
-    assert tracking.loadable(wanted, policies(Route(1, PEER)), {VIP: 1}) == policies(GAINED)
-    tracking.has_loaded(wanted)
-    assert tracking.begin_reading() == {VIP: 3}
-    tracking.end_reading()
-    assert (tracking.loadable(wanted, {}, {}), tracking.begin_reading()) == (wanted, {})
-    assert tracking.loadable(policies(GAINED, LOST, by_client=True), wanted, {}) == wanted
+    seeding, wanted = Seeding(), policies(GAINED, LOST)
+    assert seeding.loadable(wanted, policies(Route(BucketSet(1), PEER)), {VIP: BucketSet(1)}) == policies(GAINED)
+    seeding.now_recording(wanted)
+    assert seeding.begin_reading() == {VIP: BucketSet(3)}
+    seeding.end_reading()
+    assert (seeding.loadable(wanted, {}, {}), seeding.begin_reading()) == (wanted, {})
+    assert seeding.loadable(policies(GAINED, LOST, by_client=True), wanted, {}) == wanted
 
 
 def test_conntrack_is_read_again_if_recording_stopped_meanwhile():
-    tracking = Tracking()
-    tracking.has_loaded(policies(LOST))
-    tracking.begin_reading()
-    tracking.has_loaded({})
-    tracking.has_loaded(policies(LOST))
-    tracking.end_reading()
-    assert tracking.begin_reading() == {VIP: 2}
+    seeding = Seeding()
+    seeding.now_recording(policies(LOST))
+    seeding.begin_reading()
+    seeding.now_recording({})
+    seeding.now_recording(policies(LOST))
+    seeding.end_reading()
+    assert seeding.begin_reading() == {VIP: BucketSet(2)}
 
 
 def test_an_ip_is_recorded_for_as_long_as_the_sets_and_its_interface_exist():
-    tracking, other = Tracking(), policies(LOST, ip=VIP + 1)
-    tracking.has_loaded(policies(LOST))
-    assert tracking.to_record(other).keys() == {VIP, VIP + 1}
-    assert tracking.to_record({VIP + 1: Policy(((replace(DEVICE, name="eth1"), (LOST,)),))}).keys() == {VIP + 1}
-    assert not tracking.to_record({})
+    seeding, other = Seeding(), policies(LOST, ip=VIP + 1)
+    seeding.now_recording(policies(LOST))
+    assert seeding.to_record(other).keys() == {VIP, VIP + 1}
+    assert seeding.to_record({VIP + 1: Policy(((replace(DEVICE, name="eth1"), (LOST,)),))}).keys() == {VIP + 1}
+    assert not seeding.to_record({})
 
 
 def test_each_further_placement_costs_one_rule_and_only_its_map_is_filled():
     def rules(count):
-        return forward_rules.render({VIP + n: policies(Route(n + 1, PEER))[VIP] for n in range(count)})
+        return forward_rules.render({VIP + n: policies(Route(BucketSet(n + 1), PEER))[VIP] for n in range(count)})
 
     listing = "".join(f"\tmap {name} {{\n" for name in rules(149).maps)
     first, last = (
@@ -62,5 +63,5 @@ def test_each_further_placement_costs_one_rule_and_only_its_map_is_filled():
 
 def test_a_listing_names_the_ips_and_the_neighbors_for_the_next_speaker():
     mac = bytes.fromhex("020000000007")
-    rules = forward_rules.render(policies(Route(1, PEER, Lap(mac, 2)), nodes=frozenset({PEER + 1})))
+    rules = forward_rules.render(policies(Route(BucketSet(1), PEER, Lap(mac, 2)), nodes=frozenset({PEER + 1})))
     assert forward_rules.addresses_in("\n".join(rule for chain in rules.chains.values() for rule in chain)) == {VIP, PEER, mac}

@@ -1,0 +1,88 @@
+"""Delays a change of shares for the nodes whose rules would not follow it (invariant 1).
+
+A node is delayed in two cases:
+
+* Its speaker is away, or has yet to load its rules.
+* It comes back after it was taken for dead. Its speaker may have noticed nothing, as in a frozen virtual machine,
+  and would reset the connections that other nodes have accepted in its place. So those first tell it of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+
+import msgspec
+
+from config.model import NodeName
+from speaker.decide import peer_table
+from speaker.decide.buckets import BucketSet
+from speaker.decide.health import Health, Steers
+from speaker.decide.shares import Shares
+from speaker.decide.world import Cluster, World
+from speaker.steering.forwarding.drains import ROUND_S
+from speaker.steering.forwarding.questions import REPEAT_S
+from speaker.steering.forwarding.rings import Rings
+
+
+class Delays(msgspec.Struct, frozen=True):
+    """The delayed `nodes`. Those that are `away` have no speaker, perhaps for minutes."""
+
+    nodes: frozenset[NodeName] = frozenset()
+    away: frozenset[NodeName] = frozenset()
+
+    def assignment(self, shares: Shares, rings: Rings) -> dict[NodeName, BucketSet]:
+        """Return the buckets to assign now. Delayed nodes neither gain nor lose any, as long as another node can serve."""
+        delayed = self.nodes & shares.weights.keys()
+        if not delayed:
+            return dict(shares.assignment)
+        others = {node: weight for node, weight in shares.weights.items() if node not in delayed}
+        if not others:  # Invariant 3. A node whose speaker is back is still worth the short wait.
+            return {node: buckets for node, buckets in shares.assignment.items() if node in self.away}
+        kept = BucketSet.union(map(rings.held_by, delayed))
+        return {node: buckets - kept for node, buckets in shares.among(others).items()}
+
+
+def delays_in(world: World, coming_back: Iterable[NodeName]) -> Delays:
+    """Return which other nodes are delayed."""
+    restarting = _restarting(world.cluster, world.me)
+    return Delays(restarting.nodes.union(coming_back), restarting.away)
+
+
+@lru_cache(maxsize=2)  # A Cluster is compared by identity.
+def _restarting(cluster: Cluster, me: NodeName) -> Delays:
+    phases = {node: peer_table.phase(health) for node, health in cluster.health.items() if node != me}
+    return Delays(
+        nodes=frozenset(node for node in phases if phases[node] is not peer_table.Phase.RUNNING),
+        away=frozenset(node for node in phases if phases[node] is peer_table.Phase.AWAY),
+    )
+
+
+class Comebacks:
+    """The nodes that come back. Call follow() with each change of the members' health, and take_due() at wake_times()."""
+
+    def __init__(self) -> None:
+        self.until: dict[NodeName, float] = {}
+        """When each node gets its share back."""
+        self._tell_at = 0.0
+
+    def follow(self, before: Health, after: Health, now: float) -> None:
+        """A speaker that has restarted is not READY when it joins, and asks the others itself."""
+        if before.keys() - after.keys():  # The lost node may hold a delayed share, and a failover must not wait.
+            self.until = {}
+        for node in after.keys() - before.keys():
+            if after[node].steers is Steers.READY:
+                self.until[node] = now + ROUND_S
+                self._tell_at = now
+
+    def take_due(self, now: float) -> list[NodeName]:
+        """End the delays that are over, and return the nodes to tell now."""
+        self.until = {node: until for node, until in self.until.items() if until > now}
+        if now < self._tell_at:
+            return []
+        self._tell_at = now + REPEAT_S
+        return sorted(self.until)
+
+    def wake_times(self) -> Iterable[float]:
+        """Return when take_due() has something to do."""
+        return (min(until, self._tell_at) for until in self.until.values())

@@ -1,0 +1,109 @@
+"""How a draining node leaves the rings of an IP.
+
+Another node (Drain) leaves when it says so, when it has had a fault for some time, or when nothing is heard of it.
+
+This node (OwnDrain) counts its connections, and leaves in two steps:
+
+    SERVING -> EMPTY -> DONE
+
+Until the others have heard that it is EMPTY and have changed their rules, they still pass packets through it
+(invariant 1). A count that finds a connection makes it SERVING again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final
+
+from speaker.decide.buckets import BucketSet
+from speaker.decide.promises import FORWARD_TO_LOST_S
+
+ROUND_S: Final = 2.0
+"""How often draining nodes count and report. It is also the time that a running speaker gets to change its rules."""
+CATCH_UP_S: Final = 10.0
+"""The time that a starting or stalled speaker gets for that."""
+
+
+class Fault(Enum):
+    """Why a node cannot serve its connections."""
+
+    LOST = auto()
+    """Neither its speaker nor its host answers. It may only be paused."""
+    BROKEN = auto()
+    """It reports that it cannot forward or reply."""
+
+
+@dataclass(slots=True)
+class Drain:
+    """Another node that drains."""
+
+    since: float
+    heard_at: float
+    is_guess: bool = True
+    """False once this speaker has seen it lose buckets, or has been told that it drains."""
+    connections: int | None = None
+    """As it has last reported."""
+    fault: Fault | None = None
+    fault_at: float = math.inf
+    udp_until: float = math.inf
+    tcp_until: float = math.inf
+    """Until when a node with a fault gets packets. UDP may end earlier, because new flows go round the ring too."""
+
+    def follow_fault(self, fault: Fault | None, silent_at: float, grace_s: float, now: float) -> bool:
+        """Record the node's present fault, and since when its host is silent. Return whether the fault is new."""
+        is_new = fault is not None and fault is not self.fault
+        self.fault = fault
+        if fault is None:
+            self.fault_at = math.inf
+            self.udp_until = math.inf
+        elif is_new:
+            self.fault_at = now
+            self.udp_until = min(now, silent_at) + FORWARD_TO_LOST_S
+        self.tcp_until = self.fault_at + grace_s
+        return is_new
+
+
+class Progress(Enum):
+    """How far this node has drained."""
+
+    SERVING = auto()
+    """It has connections, or may still get some."""
+    EMPTY = auto()
+    """It has none and says so, but keeps its rules."""
+    DONE = auto()
+
+
+@dataclass(slots=True)
+class OwnDrain:
+    """This node, while it drains."""
+
+    since: float
+    counted_at: float
+    counts: Counter[int] | None = None
+    """The connections in each bucket; None before the first count."""
+    progress: Progress = Progress.SERVING
+    _stays_until: float = field(default=0.0, init=False)
+
+    def connections_in(self, buckets: BucketSet) -> int:
+        """Return how many connections the last count found in these buckets."""
+        counts = self.counts or Counter()
+        return sum(count for bucket, count in counts.items() if bucket in buckets)
+
+    def stay_until(self, until: float) -> None:
+        """Keep the rules at least this long, even without connections."""
+        self._stays_until = max(self._stays_until, until)
+
+    def counted(self, counts: Counter[int], drained: BucketSet, now: float, *, may_get_more: bool) -> None:
+        """Record a count of the `drained` buckets."""
+        self.counts = counts
+        self.counted_at = now
+        if may_get_more or self.connections_in(drained):
+            self.progress = Progress.SERVING
+        elif self.progress is Progress.SERVING:
+            self.progress = Progress.EMPTY
+            self.stay_until(now + ROUND_S)
+        elif now >= self._stays_until:
+            self.progress = Progress.DONE

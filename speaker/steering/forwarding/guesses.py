@@ -1,0 +1,70 @@
+"""Guesses which nodes have served in this node's place, while it was cut off or had no speaker.
+
+They are those that the election, or the shares, choose without this node. They may be unable to answer, so they
+enter the rings at once. But a node that never had the IP has no rules, and keeps every packet that it is passed.
+So a guess that might have no rules is only asked, if another node is known to drain (invariant 1).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from config.model import IPAddress, NodeName
+from speaker.decide.buckets import ALL, NONE, BucketSet
+from speaker.decide.plan import decide
+from speaker.decide.sharing import services_at
+from speaker.decide.world import World
+from speaker.steering.forwarding.peers import Peers
+from speaker.steering.forwarding.placement import Placement
+
+
+class Guess(NamedTuple):
+    """A node to ask about an IP, and the buckets whose rings it enters meanwhile."""
+
+    node: NodeName
+    address: IPAddress
+    buckets: BucketSet
+
+
+def replacements(addresses: Iterable[IPAddress], placement: Placement, peers: Peers) -> list[Guess]:
+    """Return the guesses about these IPs, except what is known already."""
+    worlds = _worlds_without_me(peers)
+    guesses = []
+    for address in addresses:
+        rings = placement.rings_of(address)
+        if rings is None:
+            continue
+        others = rings.others_in(ALL)
+        if address in placement.shares and others:
+            weights = {node: placement.last_weights.get(node, 1) for node in others}
+            expected = placement.shares[address].among(weights)
+            is_safe = True  # All nodes have rules for such an IP.
+        else:
+            expected = dict.fromkeys(_winners(address, worlds), ALL)
+            is_safe = not rings.has_known_drain
+        own = rings.buckets_of(peers.world.me)
+        for node, buckets in expected.items():
+            new = (buckets & own) - rings.buckets_of(node)
+            is_still_a_guess = node in rings.drains and rings.drains[node].is_guess
+            if new or is_still_a_guess:
+                guesses.append(Guess(node, address, new if is_safe else NONE))
+    return guesses
+
+
+def _worlds_without_me(peers: Peers) -> list[World]:
+    """The nodes that this one has lost may be alive for the others, so there is a world with them and one without."""
+    world = peers.world
+    present = (world.cluster.members or frozenset()) - {world.me}
+    with_lost = present.union(peers.table.watched())
+    memberships = [present] if with_lost == present else [with_lost, present]
+    return [replace(world, cluster=replace(world.cluster, members=members)) for members in memberships]
+
+
+def _winners(address: IPAddress, worlds: Iterable[World]) -> Iterator[NodeName]:
+    for world in worlds:
+        for service in services_at(address, world):
+            if winner := decide(service, world).winner:
+                yield winner

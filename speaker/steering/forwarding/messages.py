@@ -1,0 +1,88 @@
+"""The two memberlist messages by which speakers learn which nodes have connections to an IP.
+
+Released speakers read them, so fields may only be added. IPs are strings, and sets of buckets are hexadecimal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from ipaddress import ip_address
+from typing import Final, TypeAlias
+
+import msgspec
+
+from config.model import IPAddress, NodeName
+from speaker.decide.buckets import ALL, BucketSet
+
+
+class Query(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections-query/v1"):
+    """`node` asks in which rings of these IPs the recipient is."""
+
+    node: NodeName
+    addresses: tuple[str, ...] = ()
+    joining: bool = False
+    """True in a question, whose answer the sender's rules wait for. False in a poll, which says that they are loaded."""
+    buckets: dict[str, str] = {}
+    """In a poll, the buckets for which the sender's rules are loaded. An IP is left out if that is all of them."""
+    survey: bool = False
+    """Whether the sender has just started and asks every speaker. Otherwise it has a reason to expect connections here."""
+
+    @cached_property
+    def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
+        """`buckets`, parsed, for each of the `addresses`."""
+        listed = _parse(self.buckets)
+        return {ip: listed.get(ip, ALL) for ip in map(ip_address, self.addresses)}
+
+
+class Answer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections/v1"):
+    """`node` says in which rings it is. A draining node also sends this unasked."""
+
+    node: NodeName
+    connections: dict[str, int]
+    """How many drain on the sender. They are shown to the operator."""
+    buckets: dict[str, str] | None = None
+    """The buckets that the sender holds or drains. Only older_releases.py meets None."""
+    others: tuple[NodeName, ...] = ()
+    """The nodes that share a ring with the sender."""
+    absent: dict[NodeName, dict[str, str]] = {}
+    """The buckets of those `others` that have no speaker to answer for them."""
+
+    @cached_property
+    def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
+        """`buckets`, parsed."""
+        return _parse(self.buckets or {})
+
+    @cached_property
+    def absent_buckets(self) -> dict[NodeName, dict[IPAddress, BucketSet]]:
+        """`absent`, parsed."""
+        return {node: _parse(buckets) for node, buckets in self.absent.items()}
+
+
+Message: TypeAlias = Query | Answer
+Outbox: TypeAlias = list[tuple[NodeName, Message]]
+"""Messages, each with its recipient."""
+
+_DECODER: Final = msgspec.json.Decoder(Message)
+
+
+def decode(payload: bytes) -> Message | None:
+    """Return the message; None for one of another kind, or a malformed one."""
+    try:
+        message: Message = _DECODER.decode(payload)
+        # Reading the parsed fields validates them.
+        _ = message.buckets_by_ip
+        if isinstance(message, Answer):
+            _ = message.absent_buckets
+    except (msgspec.DecodeError, ValueError):
+        return None
+    return message
+
+
+def as_text(buckets_by_ip: Mapping[IPAddress, BucketSet]) -> dict[str, str]:
+    """Return buckets as the messages carry them."""
+    return {str(ip): f"{buckets.mask:x}" for ip, buckets in buckets_by_ip.items()}
+
+
+def _parse(texts: Mapping[str, str]) -> dict[IPAddress, BucketSet]:
+    return {ip_address(ip): BucketSet(int(mask, 16)) & ALL for ip, mask in texts.items()}

@@ -1,0 +1,61 @@
+"""What the forwarder asks of the kernel, and the results that loading/loader.py brings back."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import TypeAlias
+
+import msgspec
+
+from config.model import IPAddress
+from speaker.decide.buckets import BucketSet
+from speaker.steering.forwarding.routes import Hop, Policies
+
+
+class Order(msgspec.Struct, frozen=True):
+    """Each order replaces the one before."""
+
+    policies: Policies | None = None
+    """None while the rules must stay as they are."""
+    fresh: Mapping[IPAddress, BucketSet] = {}
+    """The buckets in which this node has no older connections, so that their routes need not wait for seeding."""
+    to_count: Mapping[IPAddress, BucketSet] = {}
+    """The buckets that drain here."""
+    to_look_up: Collection[IPAddress] | None = None
+    """The IPs to look for in conntrack, once after the start; None until the Services are known."""
+    to_purge: Collection[IPAddress] = ()
+    """The IPs whose closed connections are to be deleted from conntrack. Only one order names each."""
+
+
+class RulesFound(msgspec.Struct, frozen=True):
+    """A previous speaker's rules are in effect, and name these external IPs and neighbors."""
+
+    named: frozenset[Hop]
+
+
+class ConnectionsFound(msgspec.Struct, frozen=True):
+    """Those of `to_look_up` to which this node has connections."""
+
+    addresses: frozenset[IPAddress]
+
+
+class RulesLoaded(msgspec.Struct, frozen=True):
+    """The rules have changed. What is `in_effect` differs from what was `ordered` in the buckets that wait for seeding."""
+
+    ordered: Policies = {}
+    in_effect: Policies = {}
+
+
+class RulesLost(msgspec.Struct, frozen=True):
+    """Another program has deleted the table."""
+
+
+class Counted(msgspec.Struct, frozen=True):
+    """How many connections each bucket of `to_count` had at the time `began`."""
+
+    counts: Mapping[IPAddress, Counter[int]]
+    began: float
+
+
+Result: TypeAlias = RulesFound | ConnectionsFound | RulesLoaded | RulesLost | Counted

@@ -1,0 +1,61 @@
+"""Which node announces each layer 2 IP, as far as this speaker has seen."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from config.model import IPAddress, NodeName
+from speaker.decide.promises import HANDOVER_WAIT_S
+
+
+class Owners:
+    """Another node counts as the owner once it wins the election. This node counts only once it is ready to announce."""
+
+    def __init__(self, me: NodeName) -> None:
+        self.by_ip: dict[IPAddress, NodeName] = {}
+        self.waiting: set[IPAddress] = set()
+        """The IPs that this node has won, but is not ready to announce."""
+        self.unsurveyed: set[IPAddress] = set()
+        """The IPs that this node won while it started. It has not seen who had them before."""
+        self._me = me
+        self._previous: dict[IPAddress, tuple[NodeName, float]] = {}
+        """The node that each IP last left, and when."""
+
+    def won_at_start(self, address: IPAddress) -> None:
+        """Record that this node wins an IP before its plan is complete. An earlier winner came from a partial view."""
+        self.unsurveyed.add(address)
+        self.by_ip.pop(address, None)
+
+    def set_waiting(self, address: IPAddress, *, waits: bool) -> None:
+        """Record whether this node waits to announce an IP."""
+        if waits:
+            self.waiting.add(address)
+        else:
+            self.waiting.discard(address)
+
+    def set_owner(self, address: IPAddress, owner: NodeName, now: float) -> None:
+        """Record who announces an IP."""
+        last_owner = self.by_ip.get(address, owner)
+        if last_owner != owner:
+            self._previous[address] = (last_owner, now)
+        self.by_ip[address] = owner
+        if owner != self._me:
+            self.unsurveyed.discard(address)
+
+    def may_still_announce(self, address: IPAddress, now: float) -> set[NodeName]:
+        """Return the node before the owner, for as long as the owner may only be waiting."""
+        if address not in self._previous:
+            return set()
+        node, left_at = self._previous[address]
+        return {node} if now - left_at < HANDOVER_WAIT_S else set()
+
+    def surveyed(self, addresses: Iterable[IPAddress]) -> None:
+        """Record that all speakers have been asked about these IPs."""
+        self.unsurveyed.difference_update(addresses)
+
+    def forget(self, address: IPAddress) -> None:
+        """Drop an IP that is no longer announced in layer 2."""
+        self.by_ip.pop(address, None)
+        self._previous.pop(address, None)
+        self.waiting.discard(address)
+        self.unsurveyed.discard(address)

@@ -1,0 +1,83 @@
+"""What forwarding concludes about another node, from the table of peers and the node's health report."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from config.model import IPAddress, NodeName
+from speaker.decide.health import UNRELIABLE_LINK, Check, NodeHealth, Steers
+from speaker.decide.peer_table import Host, PeerTable, loads_rules
+from speaker.decide.promises import FORWARD_TO_LOST_S
+from speaker.decide.shares import Shares
+from speaker.decide.world import World
+from speaker.steering.forwarding.drains import Fault
+
+ROUTER_GRACE_S: Final = 9.0
+"""How long TCP still goes to a lost node behind a router without BFD. It is the recommended hold time."""
+
+_BLOCKING: Final = frozenset({Check.NOT_FORWARDING, Check.UNREACHABLE, Check.NO_CARRIER})
+_NO_REPORT: Final = NodeHealth()
+
+
+@dataclass(frozen=True, slots=True)
+class Peers:
+    """A view without state of its own. Where a method takes `shares`, they are those of the IP, if it has any."""
+
+    table: PeerTable
+    world: World
+
+    def has_speaker(self, node: NodeName) -> bool:
+        """A member's host is probed only once its speaker is silent. If the host then answers, the speaker has crashed."""
+        return node in self.table.members and self.table[node].host is not Host.ANSWERS
+
+    def has_outdated_rules(self, node: NodeName) -> bool:
+        """Return whether a node has no speaker, or one that has yet to load its own rules."""
+        return not self.has_speaker(node) or loads_rules(self._health(node))
+
+    def may_answer(self, node: NodeName) -> bool:
+        """Return whether a question to a node is worth waiting for. A speaker that does not steer ignores it."""
+        health = self.world.cluster.health.get(node)
+        if health is not None and health.steers is Steers.NO:
+            return False
+        return self.has_speaker(node) and not self.table.is_alone()
+
+    def will_answer(self, node: NodeName) -> bool:
+        """Return whether it may answer, and has reported that it steers."""
+        return node in self.world.cluster.health and self.may_answer(node)
+
+    def fault(self, node: NodeName, address: IPAddress, shares: Shares | None) -> Fault | None:
+        """Return why a node cannot serve its connections to an IP; None if it may."""
+        if node not in self.table.members and self.table[node].host is not Host.ANSWERS:
+            return Fault.LOST
+        if shares is not None and shares.routed and self._has_lost_router(node, address):
+            return Fault.BROKEN
+        for reported in self._health(node).faults_for(address):
+            if reported.check in _BLOCKING and not reported.recovering:
+                return Fault.BROKEN
+        return None
+
+    def grace_s(self, node: NodeName, fault: Fault | None, shares: Shares | None) -> float:
+        """Return for how long a node with a fault keeps its TCP connections, in case the alarm is false."""
+        may_be_paused = fault is Fault.LOST and not self.table.is_shutting_down(node)
+        if may_be_paused and shares is not None and shares.router_waits:
+            return ROUTER_GRACE_S  # Without steering, its connections would survive that long too.
+        return FORWARD_TO_LOST_S
+
+    def has_unreliable_link(self, node: NodeName, address: IPAddress) -> bool:
+        """Return whether a node's link flaps or loses packets."""
+        return UNRELIABLE_LINK in self._health(node).faults_for(address)
+
+    def _has_lost_router(self, node: NodeName, address: IPAddress) -> bool:
+        """Such a node cannot reply. A BGP session that is down does not show that alone, nor does a missing gateway."""
+        health = self._health(node)
+        if health.evidence is None or health.bgp or health.bgp_restarting:
+            return False
+        return self._has_gateway(self.world.me, address) and not self._has_gateway(node, address)
+
+    def _has_gateway(self, node: NodeName, address: IPAddress) -> bool:
+        evidence = self._health(node).evidence
+        return evidence is not None and address.version not in evidence.unrouted
+
+    def _health(self, node: NodeName) -> NodeHealth:
+        return self.world.cluster.health.get(node, _NO_REPORT)

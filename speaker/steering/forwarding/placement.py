@@ -1,0 +1,293 @@
+"""Keeps the rings of all IPs in line with the elections, the shares and the other speakers' messages.
+
+An IP is of one of four kinds:
+
+    kind       owner   shares   holders
+    single     yes     no       the owner holds all buckets
+    shared     yes     yes      by the shares
+    routed     no      yes      by the shares
+    unshared   no      no       each node takes itself for the holder of all buckets
+
+An IP without shares has rings only while this node drains it, or holds it while another drains.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Mapping
+from typing import TypeAlias
+
+from config.model import IPAddress, NodeName
+from speaker.decide.buckets import ALL, Assignment, BucketSet
+from speaker.decide.plan import Decision
+from speaker.decide.shares import Shares
+from speaker.steering.forwarding.delays import Delays
+from speaker.steering.forwarding.drains import CATCH_UP_S
+from speaker.steering.forwarding.forward_rules import IDLE_S, SHARED_IDLE_S
+from speaker.steering.forwarding.messages import Answer, Query
+from speaker.steering.forwarding.orders import Counted
+from speaker.steering.forwarding.owners import Owners
+from speaker.steering.forwarding.peers import Peers
+from speaker.steering.forwarding.phase import Phase
+from speaker.steering.forwarding.rings import Rings
+
+Moves: TypeAlias = dict[IPAddress, set[NodeName]]
+"""The IPs whose holders have changed, each with the nodes that this one must ask who else is in its new rings."""
+
+
+class Placement:
+    """Only this class changes `rings`. Call take_moves() after follow_decision() and follow_shares()."""
+
+    def __init__(self, me: NodeName) -> None:
+        self.rings: dict[IPAddress, Rings] = {}
+        self.owners = Owners(me)
+        self.shares: Mapping[IPAddress, Shares] = {}
+        self.last_weights: dict[NodeName, int] = {}
+        """Each node's weight in the last shares that it was part of, for guesses."""
+        self._me = me
+        self._delays = Delays()
+        self._applied: dict[IPAddress, Shares] = {}
+        """The shares that the rings reflect, so that unchanged ones cost no work."""
+        self._newly_shared: set[IPAddress] = set()
+        """The IPs that were draining when they got shares, until the new holders have rules."""
+        self._moves: Moves = defaultdict(set)
+
+    def is_routed(self, address: IPAddress) -> bool:
+        """Return whether a BGP IP has shares."""
+        return address in self.shares and self.shares[address].routed
+
+    def is_unshared(self, address: IPAddress) -> bool:
+        """Return whether an IP has neither an owner nor shares."""
+        return address not in self.shares and address not in self.owners.by_ip
+
+    def needs_rules(self, address: IPAddress) -> bool:
+        """Return whether an IP has shares or drains."""
+        return address in self.rings and (address in self.shares or self.rings[address].is_draining)
+
+    def all_have_rules(self, address: IPAddress) -> bool:
+        """Return whether even a joining holder has some rules for an IP, and so passes on what it does not serve."""
+        return address in self.shares and address not in self._newly_shared
+
+    def rings_of(self, address: IPAddress) -> Rings | None:
+        """Return an IP's rings. If none are kept, return new ones with only its owner; None if it has no owner either."""
+        if address not in self.rings and address in self.owners.by_ip:
+            return Rings(self._me, {self.owners.by_ip[address]: ALL})
+        return self.rings.get(address)
+
+    def _kept_rings(self, address: IPAddress) -> Rings | None:
+        """Return rings_of(), and keep them until prune()."""
+        if rings := self.rings_of(address):
+            self.rings[address] = rings
+        return rings
+
+    # Elections
+
+    def follow_decision(self, decision: Decision, shared: Container[IPAddress], phase: Phase, now: float) -> None:
+        """Follow an election. The buckets of the `shared` IPs do not move with the owner."""
+        winner = decision.winner
+        if winner is None:
+            return
+        waits = winner == self._me and decision.announce is None
+        for address in decision.addresses:
+            if winner == self._me and not phase.has_plan:
+                self.owners.won_at_start(address)
+            self.owners.set_waiting(address, waits=waits)
+            if waits:  # The IP is still where it was.
+                continue
+            if phase.follows_moves and address not in shared:
+                self._move_whole(address, winner, now)
+            self.owners.set_owner(address, winner, now)
+
+    def _move_whole(self, address: IPAddress, owner: NodeName, now: float) -> None:
+        last_owner = self.owners.by_ip.get(address)
+        is_involved = address in self.rings or self._me in {owner, last_owner}
+        if not is_involved or self._kept_rings(address) is None:
+            return
+        self._assign(address, {owner: ALL}, now)
+        if owner == self._me and last_owner != owner:  # A last owner that only waited knows nothing of the ring.
+            self._moves[address] |= self.owners.may_still_announce(address, now)
+
+    def _assign(self, address: IPAddress, assignment: Assignment, now: float) -> None:
+        rings = self.rings[address]
+        before = rings.buckets_by_ring
+        last_holders = rings.assign(assignment, now)
+        if rings.buckets_by_ring != before:
+            self._moves[address] |= last_holders
+
+    def take_moves(self) -> Moves:
+        """Return the moves since the last call."""
+        moves = self._moves
+        self._moves = defaultdict(set)
+        return moves
+
+    # Shares
+
+    def follow_shares(self, shares: Mapping[IPAddress, Shares], delays: Delays, phase: Phase, now: float) -> None:
+        """Follow the shares of all IPs. The mapping and its values are the same objects until they change."""
+        before = self.shares
+        self.shares = shares
+        if delays != self._delays:
+            self._delays = delays
+            self._applied.clear()
+        all_are_applied = shares is before and len(self._applied) == len(shares)
+        if all_are_applied or not phase.can_forward:
+            return
+        for address in before.keys() - shares.keys():
+            self._end_shares(address, before[address], now)
+        for address, wanted in shares.items():
+            if self._applied.get(address) is wanted:
+                continue
+            self._applied[address] = wanted
+            is_new = address not in before
+            if is_new and phase.has_plan:  # The buckets move away from the owner. At the start, they have done so long ago.
+                self._kept_rings(address)
+            if wanted.routed:
+                self._apply_routed_shares(address, wanted, before.get(address), now)
+                continue
+            if is_new and address in self.rings and self.rings[address].is_draining:
+                self._newly_shared.add(address)
+            self._apply_shares(address, wanted, now)
+
+    def _apply_shares(self, address: IPAddress, wanted: Shares, now: float) -> None:
+        self.last_weights |= wanted.weights
+        rings = self.rings.setdefault(address, Rings(self._me, wanted.assignment))
+        rings.rehash(by_client=wanted.by_client, now=now)
+        for node in sorted(self._delays.nodes & wanted.assignment.keys()):
+            rings.add(node, wanted.assignment[node], now)  # It still accepts the connections that reach it.
+        assignment = self._delays.assignment(wanted, rings)
+        if wanted.waiting:  # Until kube-proxy is ready here, this node's share stays with its last holder.
+            assignment.pop(self._me, None)
+        self._assign(address, assignment, now)
+
+    def _apply_routed_shares(self, address: IPAddress, wanted: Shares, before: Shares | None, now: float) -> None:
+        """Until a node takes part in the shares, the router places its connections, so it may have some in any bucket."""
+        self.owners.forget(address)
+        had_rings = address in self.rings
+        self._apply_shares(address, wanted, now)
+        rings = self.rings[address]
+        newcomers = wanted.weights.keys() - {self._me}
+        if before is not None and had_rings:
+            newcomers -= before.weights.keys()
+        else:
+            rings.add(self._me, ALL, now)
+            self._moves[address].update(wanted.absent)  # These have no share, but may have served until now.
+        shares_have_just_begun = rings.buckets_of(self._me) == ALL
+        if shares_have_just_begun:
+            for node in sorted(newcomers):
+                rings.add(node, ALL, now)
+                self._moves[address].add(node)
+
+    def _end_shares(self, address: IPAddress, ended: Shares, now: float) -> None:
+        self._applied.pop(address, None)
+        if address in self.owners.by_ip:
+            self._move_whole(address, self.owners.by_ip[address], now)
+        elif ended.routed and address in self.rings:
+            self._moves[address] |= self.rings[address].unshare(now)
+
+    # Nodes that begin to drain
+
+    def add(self, node: NodeName, address: IPAddress, buckets: BucketSet, now: float) -> None:
+        """Record that a node may have connections in these buckets. Another node begins as a guess."""
+        if rings := self._kept_rings(address):
+            rings.add(node, buckets, now)
+
+    def reached(self, node: NodeName, now: float) -> None:
+        """Record that a node is found on a link. So far the owner could not pass its share on, and has served that itself."""
+        for address in self.shares.keys() & self.rings.keys():
+            if self.owners.by_ip.get(address) == self._me:
+                self.add(self._me, address, self.rings[address].buckets_of(node), now)
+
+    def follow_poll(self, poll: Query, now: float) -> None:
+        """Record for which buckets another node has rules."""
+        for address in poll.buckets_by_ip.keys() & self.rings.keys():
+            self.rings[address].polled(poll.node, poll.buckets_by_ip[address], now)
+
+    def follow_answer(self, answer: Answer, peers: Peers, now: float) -> None:
+        """Record in which rings another node is, and those that it speaks for."""
+        for address, buckets in answer.buckets_by_ip.items():
+            # Of an unshared IP, no node can tell which of its connections are old.
+            if self.is_unshared(address) or peers.fault(answer.node, address, self.shares.get(address)):
+                continue
+            if rings := self._kept_rings(address):
+                rings.answered(answer.node, buckets, answer.connections.get(str(address)), now)
+                if answer.node in rings.drains and address not in self.shares:
+                    rings.remove_guesses(now)  # A wrong guess has no rules, and would keep that node's packets.
+        for node, buckets_by_ip in answer.absent_buckets.items():
+            for address in buckets_by_ip.keys() & self.rings.keys():
+                if node not in peers.table.members and not peers.fault(node, address, self.shares.get(address)):
+                    self.rings[address].add_known(node, buckets_by_ip[address], now)
+
+    # Nodes that stop draining
+
+    def follow_count(self, counted: Counted, handing_over: Container[IPAddress], now: float) -> bool:
+        """Record this node's connections. Return whether it has just become EMPTY for some IP."""
+        emptied = False
+        for address, counts in counted.counts.items():
+            if rings := self.rings.get(address):
+                emptied |= rings.counted(counts, counted.began, now, still_announces=address in handing_over)
+        return emptied
+
+    def follow_faults(self, peers: Peers, now: float, *, cut_off: bool) -> set[IPAddress]:
+        """Record the faults of the draining nodes, and return the IPs with a new one. While `cut_off`, none counts."""
+        with_new_fault = set()
+        for address, rings in self.rings.items():
+            for node, drain in rings.drains.items():
+                shares = self.shares.get(address)
+                fault = None if cut_off else peers.fault(node, address, shares)
+                grace_s = peers.grace_s(node, fault, shares)
+                if drain.follow_fault(fault, peers.table[node].silent_at, grace_s, now):
+                    with_new_fault.add(address)
+        return with_new_fault
+
+    def expire_drains(self, peers: Peers, now: float) -> None:
+        """Take out the draining nodes whose time is up, and keep this one in while outdated rules lead to it."""
+        for address, rings in self.rings.items():
+            if not rings.is_draining:
+                continue
+            # BGP does not depend on memberlist, so its connections should outlast a closed port.
+            unheard_max_s = SHARED_IDLE_S if self.is_routed(address) else IDLE_S
+            for node, drain in list(rings.drains.items()):
+                if now >= min(drain.tcp_until, drain.heard_at + unheard_max_s):
+                    rings.remove(node, ALL, now)
+            if rings.own_drain is None:
+                continue
+            others = rings.others_in(rings.drained_by(self._me))
+            if now >= rings.own_drain.counted_at + unheard_max_s:
+                rings.remove(self._me, ALL, now)
+            elif any(map(peers.has_outdated_rules, others)):
+                rings.own_drain.stay_until(now + CATCH_UP_S)
+
+    def wake_times(self, now: float) -> Iterable[float]:
+        """Yield when a node with a fault stops getting packets."""
+        for rings in self.rings.values():
+            for drain in rings.drains.values():
+                if drain.fault:
+                    yield drain.udp_until if now < drain.udp_until else drain.tcp_until
+
+    # Cleaning up
+
+    def expire_fresh(self) -> None:
+        """Record that the rules have lost their sets of connections."""
+        for rings in self.rings.values():
+            rings.expire_fresh()
+
+    def prune(self) -> None:
+        """Drop the rings that need no rules."""
+        for address in [ip for ip in self.rings if not self.needs_rules(ip)]:
+            del self.rings[address]
+        self._newly_shared = set(filter(self._has_joining_holder, self._newly_shared))
+
+    def _has_joining_holder(self, address: IPAddress) -> bool:
+        rings = self.rings.get(address)
+        return rings is not None and bool(rings.joining & rings.contested())
+
+    def forget(self, address: IPAddress) -> None:
+        """Drop an IP that no Service has any more."""
+        self.owners.forget(address)
+        self.rings.pop(address, None)
+        self._applied.pop(address, None)
+
+    def forget_rings(self) -> None:
+        """Drop all rings, because this node cannot forward."""
+        self.rings.clear()
+        self._applied.clear()

@@ -1,0 +1,92 @@
+"""The questions whose answers this node's rules wait for.
+
+A node that joins a ring knows only its last holder. It asks that node, and then the others that the answer names.
+Rules that were loaded earlier would leave those out, and so reset their connections.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from config.model import IPAddress, NodeName
+from speaker.steering.forwarding.messages import Answer, Outbox, Query
+
+WAIT_S: Final = 1.0
+"""How long an answer is awaited, except at the start."""
+REPEAT_S: Final = 0.5
+"""How often a question is repeated. It may be lost, or reach a node just before its speaker starts."""
+
+
+@dataclass(slots=True)
+class _Question:
+    until: float
+    is_survey: bool
+    unanswered: set[IPAddress] = field(default_factory=set)
+    unsent: set[IPAddress] = field(default_factory=set)
+
+
+class Questions:
+    """Has at most one open question for each node. Call take_due() after any change, and at wake_times()."""
+
+    def __init__(self, me: NodeName) -> None:
+        self._me = me
+        self._open: dict[NodeName, _Question] = {}
+        self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
+        """All that was asked since no question was open. Nodes name each other, so the asking would otherwise never end."""
+        self._repeat_at = 0.0
+
+    @property
+    def awaited(self) -> Collection[NodeName]:
+        """The nodes that have yet to answer."""
+        return self._open.keys()
+
+    def unanswered_by(self, node: NodeName) -> Collection[IPAddress]:
+        """Return the IPs about which a node has yet to answer."""
+        return self._open[node].unanswered if node in self._open else ()
+
+    def ask(self, node: NodeName, addresses: Collection[IPAddress], until: float, *, survey: bool = False) -> None:
+        """Ask a node about these IPs. A question that is open already keeps its deadline."""
+        if not addresses:
+            return
+        question = self._open.setdefault(node, _Question(until, survey))
+        if not survey:
+            question.is_survey = False
+        question.unanswered.update(addresses)
+        question.unsent.update(addresses)
+        self._asked[node].update(addresses)
+
+    def answered(self, answer: Answer) -> dict[NodeName, set[IPAddress]]:
+        """Record an answer. If it was awaited, return whom to ask next about which IPs."""
+        if answer.node not in self._open:
+            return {}
+        self._open[answer.node].unanswered.difference_update(answer.buckets_by_ip)
+        in_rings = {ip for ip, buckets in answer.buckets_by_ip.items() if buckets}
+        return {other: in_rings - self._asked[other] for other in answer.others}
+
+    def take_due(self, members: Container[NodeName], give_up_at: float, now: float) -> Outbox:
+        """Close the questions that are answered or overdue, or whose node has left, and return the queries to send."""
+        repeats = now >= self._repeat_at
+        if repeats:
+            self._repeat_at = now + REPEAT_S
+        outbox: Outbox = []
+        for node, question in sorted(self._open.items()):
+            due = question.unsent
+            question.unsent = set()
+            is_overdue = now >= min(question.until, give_up_at)
+            if is_overdue or not question.unanswered or node not in members:
+                del self._open[node]
+            elif repeats:
+                due = question.unanswered
+            if due:
+                addresses = tuple(sorted(map(str, due)))
+                outbox.append((node, Query(self._me, addresses, joining=True, survey=question.is_survey)))
+        if not self._open:
+            self._asked.clear()
+        return outbox
+
+    def wake_times(self) -> Iterable[float]:
+        """Return when take_due() has something to do."""
+        return (min(question.until, self._repeat_at) for question in self._open.values())

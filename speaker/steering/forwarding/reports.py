@@ -1,0 +1,103 @@
+"""Writes what this speaker says about its rings: answers, the messages of each round, and figures for the operator."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+
+from config.model import IPAddress, NodeName
+from speaker.decide.buckets import ALL, NONE, BucketSet
+from speaker.decide.promises import RULES_LEASE_S
+from speaker.steering.forwarding.drains import Progress
+from speaker.steering.forwarding.messages import Answer, Outbox, Query, as_text
+from speaker.steering.forwarding.peers import Peers
+from speaker.steering.forwarding.placement import Placement
+from speaker.steering.forwarding.rings import Rings
+from speaker.steering.forwarding.routes import Policies
+
+
+@dataclass(frozen=True, slots=True)
+class Reports:
+    """A view of one moment, which changes nothing."""
+
+    me: NodeName
+    placement: Placement
+    loaded: Policies
+    peers: Peers
+    now: float
+
+    def of_round(self, is_loaded: Callable[[IPAddress], bool]) -> Outbox:
+        """Return a poll for each node that drains, and an answer for each node in the rings that drain here."""
+        to_poll: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
+        to_tell: set[NodeName] = set()
+        for address, rings in self.placement.rings.items():
+            if rings.drains and is_loaded(address):
+                for node in rings.drains:
+                    to_poll[node][address] = rings.promised()
+            if self._has_news(rings):
+                to_tell |= rings.others_in(rings.drained_by(self.me))
+        outbox: Outbox = [(node, self._poll(to_poll[node])) for node in sorted(to_poll)]
+        outbox += [(node, self.answer(node, ())) for node in sorted(to_tell)]
+        return outbox
+
+    def _poll(self, with_rules: Mapping[IPAddress, BucketSet]) -> Query:
+        addresses = tuple(sorted(map(str, with_rules)))
+        partly = {ip: buckets for ip, buckets in with_rules.items() if buckets != ALL}
+        return Query(self.me, addresses, buckets=as_text(partly))
+
+    def answer(self, to: NodeName, asked: Iterable[IPAddress], *, is_question: bool = False) -> Answer:
+        """Return an answer about the IPs that were asked about, and those that drain here."""
+        owners = self.placement.owners.by_ip
+        buckets = {ip: ALL if owners.get(ip) == self.me else NONE for ip in asked}
+        reported = {ip: rings for ip, rings in self.placement.rings.items() if ip in buckets or self._has_news(rings)}
+        connections = {}
+        others: set[NodeName] = set()
+        for address, rings in reported.items():
+            buckets[address] = rings.promised()
+            if not is_question:  # A question comes only once, so its sender hears of all.
+                buckets[address] -= self._not_loaded(address, rings)
+            others |= rings.others_in(rings.buckets_of(self.me))
+            if rings.own_drain is not None and rings.own_drain.counts is not None:
+                connections[str(address)] = rings.own_drain.connections_in(self._drained_behind(to, rings))
+        others.discard(to)
+        return Answer(self.me, connections, as_text(buckets), tuple(sorted(others)), self._absent(reported, to))
+
+    def _has_news(self, rings: Rings) -> bool:
+        """Return whether connections drain here, or the last one has just ended."""
+        own = rings.own_drain
+        if own is None:
+            return False
+        return own.progress is Progress.EMPTY or own.connections_in(rings.drained_by(self.me)) > 0
+
+    def _not_loaded(self, address: IPAddress, rings: Rings) -> BucketSet:
+        """Return the buckets that this node holds, but for which it still has an outsider's rules. Those would end a lap."""
+        if address not in self.loaded:
+            return NONE
+        return rings.held_by(self.me) & self.loaded[address].outside
+
+    def _drained_behind(self, holder: NodeName, rings: Rings) -> BucketSet:
+        """With several rings, each holder hears only of its own buckets, so that no connection is shown twice."""
+        drained = rings.drained_by(self.me)
+        return drained if len(rings.buckets_by_ring) == 1 else drained & rings.held_by(holder)
+
+    def _absent(self, reported: Mapping[IPAddress, Rings], to: NodeName) -> dict[NodeName, dict[str, str]]:
+        """Return the buckets of the nodes that are known to drain and still work, but have no speaker."""
+        absent: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
+        for address, rings in reported.items():
+            for node, drain in rings.drains.items():
+                if node == to or self.peers.has_speaker(node) or drain.is_guess or drain.fault:
+                    continue
+                # Without a limit, the speakers would keep reminding each other of a node whose speaker never returns.
+                if self.now < drain.heard_at + RULES_LEASE_S:
+                    absent[node][address] = rings.drained_by(node)
+        return {node: as_text(buckets) for node, buckets in absent.items()}
+
+    def forwarded(self) -> dict[IPAddress, dict[NodeName, int | None]]:
+        """Return how many connections each node has in the buckets that this one holds; None until they are counted."""
+        forwarded: dict[IPAddress, dict[NodeName, int | None]] = defaultdict(dict)
+        for address, rings in self.placement.rings.items():
+            if rings.drains and not self.placement.is_unshared(address):
+                for node in sorted(rings.others_in(rings.held_by(self.me))):
+                    forwarded[address][node] = rings.drains[node].connections
+        return dict(forwarded)

@@ -1,0 +1,244 @@
+"""Which nodes may have connections to one IP.
+
+Each bucket has a ring: first its holder, which gets the new connections, and then the nodes that drain, the latest
+holder first. Buckets with the same ring are kept together. For example, after a third of a's buckets went to b:
+
+    ("a",)      171 buckets
+    ("b", "a")   85 buckets
+
+Of a ring that this node is not in, it keeps only the holder.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final, TypeAlias
+
+from config.model import NodeName
+from speaker.decide.buckets import ALL, NONE, Assignment, BucketSet
+from speaker.steering.forwarding.drains import CATCH_UP_S, ROUND_S, Drain, OwnDrain, Progress
+
+RING_MAX: Final = 5
+
+Ring: TypeAlias = tuple[NodeName, ...]
+
+
+class Rings:
+    """The rings of one IP, as node `me` sees them."""
+
+    def __init__(self, me: NodeName, assignment: Assignment) -> None:
+        self.buckets_by_ring: Mapping[Ring, BucketSet] = {(node,): buckets for node, buckets in assignment.items()}
+        self.drains: dict[NodeName, Drain] = {}
+        """The other nodes that drain."""
+        self.own_drain: OwnDrain | None = None
+        self.by_client = False
+        """Whether the bucket of a TCP connection follows from the client's IP instead of its port."""
+        self.joining = NONE
+        """The buckets whose holder is new to their ring, and has not said yet that its rules are loaded."""
+        self.fresh = NONE
+        """The buckets whose ring this node has joined as their holder. It has no older connections there."""
+        self._unknown = NONE
+        """The buckets that this node holds without knowing who else drains them; see unshare()."""
+        self._me = me
+        self._polled: dict[NodeName, tuple[BucketSet, float]] = {}
+        """The buckets in each node's last poll, and until when it keeps rules for them at least."""
+
+    # Roles
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether any node drains."""
+        return bool(self.drains) or self.own_drain is not None
+
+    @property
+    def has_known_drain(self) -> bool:
+        """Whether another node drains that is more than a guess."""
+        return any(not drain.is_guess for drain in self.drains.values())
+
+    def buckets_of(self, node: NodeName) -> BucketSet:
+        """Return the buckets that a node holds or drains."""
+        return self._where(lambda ring: node in ring)
+
+    def held_by(self, node: NodeName) -> BucketSet:
+        """Return the buckets that a node holds."""
+        return self._where(lambda ring: node == ring[0])
+
+    def drained_by(self, node: NodeName) -> BucketSet:
+        """Return the buckets that a node drains."""
+        return self._where(lambda ring: node in ring[1:])
+
+    def contested(self) -> BucketSet:
+        """Return the buckets in which both this node and another may have connections."""
+        return self._where(lambda ring: len(ring) > 1)
+
+    def promised(self) -> BucketSet:
+        """Return the buckets whose rings may count on this node for at least another round."""
+        is_leaving = self.own_drain is not None and self.own_drain.progress is not Progress.SERVING
+        buckets = self.held_by(self._me) if is_leaving else self.buckets_of(self._me)
+        return buckets - self._unknown
+
+    def others_in(self, buckets: BucketSet) -> set[NodeName]:
+        """Return the other nodes in the rings of these buckets."""
+        nodes: set[NodeName] = set()
+        for ring, of_ring in self.buckets_by_ring.items():
+            if of_ring & buckets:
+                nodes.update(ring)
+        return nodes - {self._me}
+
+    def holders_of(self, buckets: BucketSet) -> set[NodeName]:
+        """Return the holders of these buckets."""
+        return {ring[0] for ring, of_ring in self.buckets_by_ring.items() if of_ring & buckets}
+
+    def _where(self, condition: Callable[[Ring], bool]) -> BucketSet:
+        return BucketSet.union(buckets for ring, buckets in self.buckets_by_ring.items() if condition(ring))
+
+    # Moves
+
+    def assign(self, assignment: Assignment, now: float) -> set[NodeName]:
+        """Give buckets to their new holders. Return the last holders of the rings that this node has joined."""
+        joined = assignment.get(self._me, NONE) - self.buckets_of(self._me)
+        last_holders = self.holders_of(joined)
+        self._unknown = NONE
+        for node, buckets in assignment.items():
+            if moved := buckets - self.held_by(node):
+                self._move(moved, node, now)
+        self.fresh |= joined
+        return last_holders
+
+    def _move(self, buckets: BucketSet, holder: NodeName, now: float) -> None:
+        self.joining -= buckets
+        if holder != self._me:
+            self.joining |= buckets - self._with_rules_on(holder, now)
+        last_holders = self.holders_of(buckets)
+        self._change(buckets, partial(_led_by, holder), now)
+        # A node that was draining other buckets has more connections now, so its drain begins again.
+        for node in last_holders & self.drains.keys():
+            self.drains[node] = Drain(since=now, heard_at=now, is_guess=False)
+        if self._me in last_holders and self.own_drain is not None:
+            self.own_drain = OwnDrain(since=now, counted_at=now, counts=self.own_drain.counts)
+
+    def _with_rules_on(self, node: NodeName, now: float) -> BucketSet:
+        """A node's poll may arrive before this speaker sees the move that it is about."""
+        polled, until = self._polled.get(node, (NONE, now))
+        return self.buckets_of(node) | (polled if now < until else NONE)
+
+    def unshare(self, now: float) -> set[NodeName]:
+        """Take all buckets, because a BGP IP has lost its shares. Return what assign() does.
+
+        Nodes that get shares again before this one must not count on it in rings that it has never been in (invariant 1).
+        """
+        unknown = ALL - self.buckets_of(self._me)
+        last_holders = self.assign({self._me: ALL}, now)
+        self._unknown = unknown
+        return last_holders
+
+    def rehash(self, *, by_client: bool, now: float) -> None:
+        """Follow a change of how buckets are computed. Each node's connections may then be in any bucket."""
+        if by_client == self.by_client:
+            return
+        self.by_client = by_client
+        self.expire_fresh()
+        if self.buckets_of(self._me):
+            self.add(self._me, ALL, now)
+        for node in sorted(self.others_in(ALL)):
+            self.add(node, ALL, now)
+
+    def expire_fresh(self) -> None:
+        """Record that any bucket may have connections here that the rules have not recorded."""
+        self.fresh = NONE
+
+    # Draining
+
+    def add(self, node: NodeName, buckets: BucketSet, now: float) -> None:
+        """Let a node drain those of these buckets whose ring it is not in. Another node begins as a guess."""
+        self._change(buckets, partial(_with, node), now)
+
+    def add_known(self, node: NodeName, buckets: BucketSet, now: float) -> None:
+        """Do the same for another node that is no guess."""
+        self.add(node, buckets, now)
+        if node in self.drains:
+            self.drains[node].is_guess = False
+
+    def remove(self, node: NodeName, buckets: BucketSet, now: float) -> None:
+        """Record that a node no longer drains these buckets."""
+        self._change(buckets, partial(_without, node), now)
+
+    def remove_guesses(self, now: float) -> None:
+        """Take out the nodes that are not known to drain."""
+        for node, drain in list(self.drains.items()):
+            if drain.is_guess:
+                self.remove(node, ALL, now)
+
+    def answered(self, node: NodeName, buckets: BucketSet, connections: int | None, now: float) -> None:
+        """Record that a node is in the rings of exactly these buckets."""
+        self.remove(node, ALL - buckets, now)
+        self.add_known(node, buckets, now)
+        if drain := self.drains.get(node):
+            drain.heard_at = now
+            drain.connections = connections
+
+    def polled(self, node: NodeName, buckets: BucketSet, now: float) -> None:
+        """Record that a node has loaded its rules for these buckets."""
+        self.joining -= self.held_by(node) & buckets
+        self._polled[node] = (buckets, now + ROUND_S)
+
+    def counted(self, counts: Counter[int], began: float, now: float, *, still_announces: bool) -> bool:
+        """Record a count of this node's connections. Return whether it has just become EMPTY."""
+        own = self.own_drain
+        if own is None:
+            return False
+        drained = self.drained_by(self._me)
+        # New connections come here until the others have seen the move. A joining holder may be slow to.
+        shortest_s = CATCH_UP_S if self.joining & drained else ROUND_S
+        is_early = began - own.since < shortest_s
+        before = own.progress
+        own.counted(counts, drained, now, may_get_more=is_early or still_announces)
+        if own.progress is Progress.DONE:
+            self.remove(self._me, ALL, now)
+        return before is Progress.SERVING and own.progress is Progress.EMPTY
+
+    # Bookkeeping
+
+    def _change(self, buckets: BucketSet, change: Callable[[Ring], Ring], now: float) -> None:
+        """Apply a change to the ring of each of these buckets."""
+        regrouped: dict[Ring, BucketSet] = defaultdict(BucketSet)
+        for ring, of_ring in self.buckets_by_ring.items():
+            changed = self._shortened(change(ring))
+            regrouped[changed] |= of_ring & buckets
+            regrouped[ring] |= of_ring - buckets
+        self.buckets_by_ring = {ring: of_ring for ring, of_ring in regrouped.items() if of_ring}
+        self.fresh &= self.contested()  # In the others, the rules stop recording.
+
+        draining = {node for ring in self.buckets_by_ring for node in ring[1:]}
+        others = sorted(draining - {self._me})
+        self.drains = {node: self.drains.get(node) or Drain(since=now, heard_at=now) for node in others}
+        if self._me not in draining:
+            self.own_drain = None
+        elif self.own_drain is None:
+            self.own_drain = OwnDrain(since=now, counted_at=now)
+
+    def _shortened(self, ring: Ring) -> Ring:
+        """A ring that has grown too long loses a guess, or else its oldest node. The last holder and this node stay."""
+        if self._me not in ring:
+            return ring[:1]
+        if len(ring) <= RING_MAX:
+            return ring
+        droppable = [node for node in ring[2:] if node != self._me]
+        guesses = [node for node in droppable if node in self.drains and self.drains[node].is_guess]
+        dropped = (guesses or droppable)[-1]
+        return _without(dropped, ring)
+
+
+def _led_by(holder: NodeName, ring: Ring) -> Ring:
+    return (holder, *(node for node in ring if node != holder))
+
+
+def _with(draining: NodeName, ring: Ring) -> Ring:
+    return ring if draining in ring else (*ring, draining)
+
+
+def _without(drained: NodeName, ring: Ring) -> Ring:
+    holder, *draining = ring
+    return (holder, *(node for node in draining if node != drained))

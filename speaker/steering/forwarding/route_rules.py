@@ -1,0 +1,131 @@
+"""The rules of one route: where a packet goes whose connection is not open on this node.
+
+Its TTL says how far it has come. A node first lowers it to TO_HOLDER or ROUND_THE_RING, and the hop takes one more.
+So a packet arrives with:
+
+    20 or more   from the client
+    19, 18       on its way to the holder, after one hop or two
+    15 or less   on its way round the ring, after 16 - TTL hops
+
+The first rule that matches decides. A packet that matches none stays here.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from metallb_kernel.netfilter.ruleset import literal
+from speaker.steering.forwarding.families import SYN, Family
+from speaker.steering.forwarding.rings import RING_MAX
+from speaker.steering.forwarding.routes import Hop, Lap, Policy, Route, Stance
+
+TO_HOLDER: Final = 20
+ROUND_THE_RING: Final = 16
+AFTER_ALL_LAPS: Final = ROUND_THE_RING - RING_MAX
+"""A TCP packet that no node of the ring knows ends with this TTL, or a lower one."""
+
+
+class Rule(NamedTuple):
+    """The packets that `match` go `to` a neighbor, with at most this `ttl`. Without a neighbor, they stay here."""
+
+    match: str
+    to: Hop | None = None
+    ttl: int = ROUND_THE_RING
+
+
+def rules_of(route: Route, policy: Policy, family: Family, protocol: str) -> list[Rule]:
+    """Return the rules for TCP or UDP."""
+    rules = _tcp_rules(route, policy, family) if protocol == "tcp" else _udp_rules(route, policy, family)
+    if route.holder is not None:
+        lowest = _lowest_ttl_to_holder(route, policy.stance)
+        rules.append(Rule(f"{family.ttl} {lowest}-{TO_HOLDER}", route.holder))
+    return rules
+
+
+def _lowest_ttl_to_holder(route: Route, stance: Stance) -> int:
+    """Two nodes that take each other for the holder pass a packet to and fro. The one with the higher limit keeps it."""
+    match stance:
+        case Stance.ACCEPTS:
+            return ROUND_THE_RING - _tcp_hops(route.tcp.size)
+        case Stance.DECLINES:
+            return ROUND_THE_RING - _tcp_hops(route.tcp.size) - 1
+        case Stance.INSISTS:
+            return ROUND_THE_RING - _tcp_hops(RING_MAX) - 2
+
+
+def _tcp_rules(route: Route, policy: Policy, family: Family) -> list[Rule]:
+    if not route.in_ring:
+        return _first_to_holder(route, family)
+    rules = []
+    is_others_share = policy.shared and route.holder is not None
+    if not is_others_share:
+        rules.append(Rule(SYN))
+    elif policy.stance is Stance.ACCEPTS:
+        returned_by_holder = f"{family.ttl} < {TO_HOLDER - 1}"
+        rules.append(Rule(f"{SYN} {returned_by_holder}"))
+    rules += _first_to_holder(route, family)
+
+    # The client may have reused the ports of a closing connection, so the others come first, if they return packets.
+    is_closing = f"{family.fingerprint('tcp')} @closing"
+    if route.tcp.next is not None and policy.returning:
+        after_a_lap = f"{family.ttl} <= {ROUND_THE_RING - route.tcp.size}"
+        rules.append(Rule(f"{after_a_lap} {is_closing}"))
+    else:
+        rules.append(Rule(is_closing))
+    return rules + _round_the_ring(route, route.tcp, _tcp_hops(route.tcp.size), family)
+
+
+def _tcp_hops(ring_size: int) -> int:
+    """Return how many hops a TCP packet makes in a ring. That allows a second lap, and rings that are longer on other nodes."""
+    return max(RING_MAX, 2 * ring_size - 1)
+
+
+def _udp_rules(route: Route, policy: Policy, family: Family) -> list[Rule]:
+    """Every new UDP flow goes round the ring too, so there is only one lap."""
+    rules = []
+    if policy.udp or policy.shared:
+        rules += _first_to_holder(route, family)
+    if policy.udp:
+        rules += _round_the_ring(route, route.udp, route.udp.size, family)
+    return rules
+
+
+def _first_to_holder(route: Route, family: Family) -> list[Rule]:
+    """The second hop is for a sender that has not seen the latest move."""
+    if route.holder is None:
+        return []
+    return [Rule(f"{family.ttl} >= {TO_HOLDER - 1}", route.holder, TO_HOLDER)]
+
+
+def _round_the_ring(route: Route, lap: Lap, hops: int, family: Family) -> list[Rule]:
+    """Return the rules that pass a packet to the next node of a lap, until it has made this many hops."""
+    rules = []
+    if lap.last is not None:
+        ttls = [ROUND_THE_RING - hops_done for hops_done in range(hops) if _is_last_due(lap, hops_done)]
+        rules.append(Rule(f"{family.ttl} {literal(ttls)}", lap.last))
+    if lap.previous is not None:
+        ttls = [ROUND_THE_RING - hops_done for hops_done in _too_early(lap, hops)]
+        rules.append(Rule(f"{family.ttl} {literal(ttls)}", lap.previous))
+    if lap.next is not None:
+        lowest = ROUND_THE_RING - hops + 1
+        highest = 255 if route.holder is None else TO_HOLDER  # Only the holder begins a lap for a client's packet.
+        rules.append(Rule(f"{family.ttl} {lowest}-{highest}", lap.next))
+    return rules
+
+
+def _too_early(lap: Lap, hops: int) -> list[int]:
+    """Return after how many hops the holder takes a packet for one that has missed a node.
+
+    It is one hop short if the lap began here, and two if it began at a second holder. In the latter case the packet
+    may just as well be on the right way, so it turns back only if a second lap follows.
+    """
+    has_second_lap = hops > lap.size
+    return [lap.size - 1, lap.size - 2] if has_second_lap else [lap.size - 1]
+
+
+def _is_last_due(lap: Lap, hops_done: int) -> bool:
+    """Return whether a packet has seen all nodes but the one with outdated rules."""
+    hops_to_see_others = lap.size - 2  # Without the holder, where the lap begins, and without that node.
+    if lap.skips_last:  # Nodes that take it for running rely on this one to reach it, in any lap.
+        return hops_done >= hops_to_see_others
+    return hops_done % lap.size >= hops_to_see_others

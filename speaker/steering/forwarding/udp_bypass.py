@@ -1,0 +1,69 @@
+"""Chooses the draining nodes that an IP's datagrams pass by.
+
+UDP has no SYN, so a new flow goes round the ring like an old one. A node that does not pass it on therefore costs all
+new flows, while passing it by costs only its own old ones. So invariant 1 is applied more strictly than for TCP.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from config.model import IPAddress, NodeName
+from speaker.decide.peer_table import Host
+from speaker.decide.sharing import services_at
+from speaker.decide.world import Service, TrafficPolicy
+from speaker.failover.selection import DNS_PORT
+from speaker.steering.forwarding.peers import Peers
+from speaker.steering.forwarding.rings import Rings
+from speaker.steering.forwarding.routes import NO_BYPASS, UdpBypass
+
+
+def udp_bypass(address: IPAddress, rings: Rings, without_rules: frozenset[NodeName], peers: Peers, now: float) -> UdpBypass:
+    """Return the nodes to pass by, for each port. Those `without_rules` do not steer."""
+    if not rings.drains:
+        return NO_BYPASS
+    unfit = set(without_rules)
+    for node, drain in rings.drains.items():
+        if now >= drain.udp_until or peers.table.is_shutting_down(node) or peers.has_unreliable_link(node, address):
+            unfit.add(node)
+
+    ports_by_nodes: dict[frozenset[NodeName], list[int]] = defaultdict(list)
+    for port, unfit_for_port in _unfit_by_port(address, rings, peers):
+        nodes = _with_lone_guesses(unfit | unfit_for_port, rings)
+        ports_by_nodes[nodes].append(port)
+
+    # Only exceptions name their ports, so that IPs with different ports can share their rules.
+    default = _with_lone_guesses(unfit.union(*ports_by_nodes), rings)
+    exceptions = tuple((tuple(ports), nodes) for nodes, ports in ports_by_nodes.items() if nodes != default)
+    return UdpBypass(default, exceptions)
+
+
+def _with_lone_guesses(unfit: set[NodeName], rings: Rings) -> frozenset[NodeName]:
+    """A guess may have no rules, so there is no lap for guesses alone."""
+    remaining = [drain for node, drain in rings.drains.items() if node not in unfit]
+    only_guesses_remain = rings.own_drain is None and all(drain.is_guess for drain in remaining)
+    return frozenset(rings.drains if only_guesses_remain else unfit)
+
+
+def _unfit_by_port(address: IPAddress, rings: Rings, peers: Peers) -> Iterator[tuple[int, set[NodeName]]]:
+    for service in services_at(address, peers.world):
+        for port in service.udp_ports:
+            unfit = {node for node in rings.drains if _cannot_serve(node, service, peers)}
+            if port == DNS_PORT:  # Any Pod can answer a query, so a mere doubt is enough.
+                unfit |= {node for node, drain in rings.drains.items() if drain.fault or _may_be_down(node, peers)}
+            yield port, unfit
+
+
+def _cannot_serve(node: NodeName, service: Service, peers: Peers) -> bool:
+    needs_endpoint = service.policy is TrafficPolicy.LOCAL and service.ready
+    if needs_endpoint and node not in service.ready_nodes:
+        return True
+    # Outdated rules may keep new flows, and those would fail when the terminating Pod stops (invariant 3).
+    runs_without_speaker = node not in peers.table.members and peers.table[node].host is Host.ANSWERS
+    return runs_without_speaker and node in service.leaving_nodes
+
+
+def _may_be_down(node: NodeName, peers: Peers) -> bool:
+    """A node whose speaker has left counts too, because it may be shutting down."""
+    return node not in peers.table.members or peers.table[node].host is Host.SILENT

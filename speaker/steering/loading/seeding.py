@@ -1,0 +1,101 @@
+"""Follows in which buckets the rules recognise this node's connections, and so which routes may be loaded. Pure.
+
+A bucket whose ring this node enters goes through three states:
+
+    unseeded   the rules record new connections, but lack the older ones
+    reading    those are being copied from conntrack, which takes seconds on a busy node
+    seeded     the rules recognise all
+
+Until it is seeded, the bucket keeps its previous route (invariant 2). No other bucket waits, so a failover does not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from config.model import IPAddress
+from speaker.decide.buckets import ALL, NONE, BucketSet
+from speaker.steering.forwarding.routes import Policies, Policy, Route
+
+
+@dataclass(slots=True)
+class _Buckets:
+    """The buckets of one IP whose ring this node is in."""
+
+    by_client: bool
+    inside: BucketSet
+    reading: BucketSet = NONE
+    seeded: BucketSet = NONE
+
+
+class Seeding:
+    """to_record() and loadable() say what to load. The other methods record what the loader has done."""
+
+    def __init__(self) -> None:
+        self.recorded: Policies = {}
+        """The IPs whose connections the rules record."""
+        self._by_ip: dict[IPAddress, _Buckets] = {}
+
+    def to_record(self, ordered: Policies) -> Policies:
+        """Return the IPs to record. One stays as long as the sets do, or its connections would remain there after their end."""
+        needed = {ip: policy for ip, policy in ordered.items() if policy.inside}
+        devices = {device for policy in needed.values() for device in policy.devices}
+        kept = {ip: policy for ip, policy in self.recorded.items() if devices.issuperset(policy.devices)}
+        return kept | needed
+
+    def loadable(self, ordered: Policies, in_effect: Policies, fresh: Mapping[IPAddress, BucketSet]) -> Policies:
+        """Return as much of the ordered policies as is safe now. The `fresh` buckets have no older connections."""
+        loadable = dict(ordered)
+        for ip, policy in ordered.items():
+            buckets = self._under(ip, policy)
+            waiting = buckets.inside - buckets.seeded - fresh.get(ip, NONE)
+            if waiting:
+                previous = in_effect.get(ip) or replace(policy, routes=())
+                loadable[ip] = _postponed(waiting, policy, previous)
+        return loadable
+
+    def now_recording(self, ordered: Policies) -> None:
+        """Record that the rules for to_record() are loaded."""
+        self._by_ip = {ip: self._under(ip, policy) for ip, policy in ordered.items() if policy.inside}
+        self.recorded = self.to_record(ordered)
+
+    def begin_reading(self) -> dict[IPAddress, BucketSet]:
+        """Return the buckets whose connections are to be read from conntrack."""
+        for buckets in self._by_ip.values():
+            buckets.reading = buckets.inside - buckets.seeded
+        return {ip: buckets.reading for ip, buckets in self._by_ip.items() if buckets.reading}
+
+    def end_reading(self) -> None:
+        """Record that those connections are in the sets."""
+        for buckets in self._by_ip.values():
+            buckets.seeded |= buckets.reading
+            buckets.reading = NONE
+
+    def _under(self, ip: IPAddress, policy: Policy) -> _Buckets:
+        """Return the state of an IP's buckets under a new policy. A bucket whose ring this node leaves loses its state."""
+        inside = policy.inside
+        before = self._by_ip.get(ip)
+        if before is None or before.by_client != policy.by_client:
+            return _Buckets(policy.by_client, inside)
+        return _Buckets(policy.by_client, inside, before.reading & inside, before.seeded & inside)
+
+
+def _postponed(waiting: BucketSet, ordered: Policy, previous: Policy) -> Policy:
+    """Return the ordered policy, but with the previous routes for the waiting buckets."""
+    previous_routes = dict(previous.routes)
+    if ordered.by_client != previous.by_client:  # The buckets of the two have nothing in common, so all wait.
+        unchanged = tuple((device, previous_routes.get(device, ())) for device in ordered.devices)
+        return replace(previous, routes=unchanged)
+    mixed = []
+    for device, routes in ordered.routes:
+        new = _only(ALL - waiting, routes)
+        old = _only(waiting, previous_routes.get(device, ()))
+        mixed.append((device, new + old))
+    return replace(ordered, routes=tuple(mixed))
+
+
+def _only(buckets: BucketSet, routes: tuple[Route, ...]) -> tuple[Route, ...]:
+    return tuple(replace(route, buckets=route.buckets & buckets) for route in routes if route.buckets & buckets)
