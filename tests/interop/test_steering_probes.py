@@ -65,7 +65,7 @@ async def probed(net, addresses=NODES):
     async def served_by(announcer, holder):
         neighbors = Neighbors(worlds[announcer])
         neighbors.probed(probes[announcer].results)
-        if policy := neighbors.policy(net.vip, Rings(announcer, {holder: ALL}), shared=True, udp=False):
+        if policy := neighbors.policy(net.vip, Rings(announcer, {holder: ALL}), all_have_rules=True, udp=False):
             await net.load(announcer, net.tables[announcer], forward_rules.render({net.vip: policy}))
         net.announce(announcer)
         return await ask(await asyncio.wait_for(net.connect(), 60))

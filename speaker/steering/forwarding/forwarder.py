@@ -64,7 +64,8 @@ class Forwarder:
         self._plan = plan
         self._peers = Peers(peers, world)
         self._comebacks = Comebacks()
-        self._rejoining: set[IPAddress] = set()
+        self._awaiting_rules: set[IPAddress] = set()
+        """The IPs that get no answer until their rules are loaded; see _drain_old_connections()."""
         self._to_purge: set[IPAddress] = set()
         self._outbox: Outbox = []
         self._round_at = 0.0
@@ -80,6 +81,8 @@ class Forwarder:
             self.holds.end_all()
         if before.can_forward and not self.phase.can_forward:
             self.placement.forget_rings()
+        if before is Phase.OFF and self.phase.can_forward:  # The node may have accepted connections meanwhile.
+            self.inherited = replace(self.inherited, with_connections=None)
         if self.phase.follows_moves and not before.follows_moves:
             self._start(now)
 
@@ -87,22 +90,21 @@ class Forwarder:
         """Rebuild the rings that this speaker has not followed, from the kernel and from the other speakers."""
         self._follow_shares(self.placement.shares, now)
         owners = self.placement.owners
-        inherited = [ip for ip in self._peers.world.sharers if ip in self.inherited.in_rules]
-        for address in owners.unsurveyed.intersection(inherited):  # The inherited rules act even while this node waits.
+        inherited_ips = [ip for ip in self._peers.world.sharers if self.inherited.has_rules_for(ip)]
+        for address in owners.unsurveyed.intersection(inherited_ips):  # Those rules act even while this node waits.
             owners.set_owner(address, self._me, now)
 
-        with_rules = [*inherited, *self.placement.shares]
-        for address in filter(self.inherited.may_have_connections, with_rules):
+        steered_ips = [*inherited_ips, *self.placement.shares]
+        for address in filter(self.inherited.may_have_connections, steered_ips):
             self.placement.add(self._me, address, ALL, now)
 
         for node in sorted(self._peers.table.members):
-            if self.inherited.in_rules.isdisjoint(self.neighbors.hops(node)):
-                continue
-            # The inherited rules serve this node's connections meanwhile, so there is no hurry.
-            wait_s = CATCH_UP_S if self._peers.will_answer(node) else WAIT_S
-            self._ask(node, inherited, now, wait_s)
-        announced = owners.unsurveyed & owners.by_ip.keys()
-        self._survey(announced.union(with_rules), now)
+            if self.inherited.leads_to(self.neighbors.hops(node)):
+                # Its packets keep reaching it meanwhile, so there is no hurry.
+                wait_s = CATCH_UP_S if self._peers.will_answer(node) else WAIT_S
+                self._ask(node, inherited_ips, now, wait_s)
+        own_ips = owners.unsurveyed & owners.by_ip.keys()
+        self._survey(own_ips.union(steered_ips), now)
         if not self.inherited.in_rules:
             self.advance(Event.NO_INHERITED_RULES, now)
 
@@ -252,15 +254,15 @@ class Forwarder:
             self.deferred.append(query)
             return
         if not query.survey:
-            self._rejoin(query, now)
-        if not query.joining:
+            self._drain_old_connections(query, now)
+        if query.is_poll:
             self.placement.follow_poll(query, now)
-        later = [ip for ip in query.buckets_by_ip if ip in self._rejoining]
-        at_once = [ip for ip in query.buckets_by_ip if ip not in self._rejoining]
-        if later:
+        later = [ip for ip in query.buckets_by_ip if ip in self._awaiting_rules]
+        at_once = [ip for ip in query.buckets_by_ip if ip not in self._awaiting_rules]
+        if later:  # As a question, because what a poll says about its sender must count only once.
             self.deferred.append(Query(query.node, tuple(map(str, later)), joining=True))
         if at_once or not later:
-            answer = self.reports(now).answer(query.node, at_once, is_question=query.joining)
+            answer = self.reports(now).answer(query.node, at_once, is_question=not query.is_poll)
             self._outbox.append((query.node, answer))
 
     def _can_answer(self, query: Query) -> bool:
@@ -273,20 +275,20 @@ class Forwarder:
             return bool(self.questions.unanswered_by(query.node))
         return True
 
-    def _rejoin(self, query: Query, now: float) -> None:
+    def _drain_old_connections(self, query: Query, now: float) -> None:
         """Begin to drain the connections from before the start that another speaker expects here.
 
-        The answer will bring this node the packets of the whole ring. So it first asks who else is in that ring.
-        The IP is in `_rejoining`, and gets no answer, until its rules are loaded (invariant 1).
+        The answer will bring this node the packets of the whole ring. So it first asks who else is in that ring,
+        then loads its rules, and only then answers (invariant 1).
         """
         expected = query.buckets_by_ip.keys() & (self.inherited.with_connections or ())
         for address in expected:
             self.placement.add(self._me, address, ALL, now)
             rings = self.placement.rings.get(address)
             if rings is not None and rings.own_drain is not None:
-                self._rejoining.add(address)
+                self._awaiting_rules.add(address)
                 self._ask(query.node, [address], now)
-        self.inherited = self.inherited.covered(self._rejoining)
+        self.inherited = self.inherited.covered(self._awaiting_rules)
 
     def _retry_deferred(self, now: float) -> None:
         for _ in range(len(self.deferred)):
@@ -307,8 +309,8 @@ class Forwarder:
             self.policies = None
         self.holds.step(self.policies, self.loaded, now)
 
-        if rejoined := set(filter(self._is_loaded, self._rejoining)):
-            self._rejoining -= rejoined
+        if loaded := set(filter(self._is_loaded, self._awaiting_rules)):
+            self._awaiting_rules -= loaded
             self._retry_deferred(now)
         if now >= self._round_at and self._is_draining():
             self._round_at = now + ROUND_S
@@ -331,18 +333,20 @@ class Forwarder:
         self._to_purge |= placement.follow_faults(self._peers, now, cut_off=cut_off)
         placement.expire_drains(self._peers, now)
         placement.prune()
-        self.inherited = self.inherited.covered(placement.rings)
+        if self.phase.has_plan:
+            self.inherited = self.inherited.covered(placement.rings)
 
     def _order(self) -> orders.Order:
         world = self._peers.world
         knows_services = bool(world.cluster.nodes)
+        must_look_up = knows_services and self.inherited.with_connections is None
         to_purge = self._to_purge - self.holds.until.keys()  # The announcement comes first.
         self._to_purge -= to_purge
         return orders.Order(
             policies=self.policies,
             fresh={ip: rings.fresh for ip, rings in self.placement.rings.items() if rings.fresh},
             to_count=self.to_count(),
-            to_look_up=world.sharers.keys() if knows_services else None,
+            to_look_up=world.sharers.keys() if must_look_up else None,
             to_purge=to_purge,
         )
 

@@ -18,7 +18,7 @@ class Inheritance(msgspec.Struct, frozen=True):
     """What is left of the time before this speaker."""
 
     in_rules: frozenset[Hop] = frozenset()
-    """The external IPs and the neighbors that the inherited rules name, until those are replaced."""
+    """All addresses in the listing of the inherited rules, until those are replaced."""
     with_connections: frozenset[IPAddress] | None = None
     """The external IPs with connections that no ring covers; None until conntrack has been read.
 
@@ -26,11 +26,19 @@ class Inheritance(msgspec.Struct, frozen=True):
     only with a sign that outside clients came here: inherited rules, shares, or a speaker that expects some here.
     """
 
+    def has_rules_for(self, address: IPAddress) -> bool:
+        """Return whether inherited rules pass on the packets for an external IP."""
+        return address in self.in_rules
+
+    def leads_to(self, hops: Iterable[Hop]) -> bool:
+        """Return whether inherited rules pass packets to a neighbor, by any of its addresses."""
+        return not self.in_rules.isdisjoint(hops)
+
     def may_have_connections(self, address: IPAddress) -> bool:
         """Return whether this node may have connections to an IP from before the start."""
         if self.with_connections is None:
             return True
-        return address in self.in_rules or address in self.with_connections
+        return self.has_rules_for(address) or address in self.with_connections
 
     def covered(self, addresses: Iterable[IPAddress]) -> Inheritance:
         """Return what is left once these IPs have rings."""

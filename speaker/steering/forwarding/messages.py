@@ -28,6 +28,11 @@ class Query(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.me
     survey: bool = False
     """Whether the sender has just started and asks every speaker. Otherwise it has a reason to expect connections here."""
 
+    @property
+    def is_poll(self) -> bool:
+        """Whether it is a poll, and not a question."""
+        return not self.joining
+
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
         """`buckets`, parsed, for each of the `addresses`."""

@@ -114,7 +114,7 @@ class Neighbors:
         address: IPAddress,
         rings: Rings,
         *,
-        shared: bool,
+        all_have_rules: bool,
         udp: bool,
         bypass: UdpBypass = NO_BYPASS,
         outdated: frozenset[NodeName] = frozenset(),
@@ -122,7 +122,7 @@ class Neighbors:
         """Return what to do with an IP's packets; None if there is nowhere to pass them. IPs that are alike get one object."""
         links = self.links(address)
         version = address.version
-        flags = (version, shared, udp, rings.by_client, rings.joining, bypass, outdated)
+        flags = (version, all_have_rules, udp, rings.by_client, rings.joining, bypass, outdated)
         key = (flags, tuple(link.index for link in links), *rings.buckets_by_ring.items())
         if key in self._policies:
             return self._policies[key]
@@ -134,14 +134,22 @@ class Neighbors:
         for link in links:
             on_link = partial(self._on_link, link, version)
             some = routes.routes(
-                world.me, rings.buckets_by_ring, on_link, rings.joining, shared=shared, bypass=bypass, outdated=outdated
+                world.me,
+                rings.buckets_by_ring,
+                on_link,
+                rings.joining,
+                all_have_rules=all_have_rules,
+                bypass=bypass,
+                outdated=outdated,
             )
             if some:
                 by_device.append((routes.device(link, world.links), some))
-        by_bucket = shared or len(rings.buckets_by_ring) > 1  # The shares still drain after direct server return is turned off.
-        reports = world.cluster.health.values() if by_bucket else ()
+        # Several rings are shares that are only beginning, or that still drain after direct server return was turned off.
+        has_shares = all_have_rules or len(rings.buckets_by_ring) > 1
+        reports = world.cluster.health.values() if has_shares else ()
         nodes = frozenset(own.ip for health in reports for own in health.addresses if own.version == version)
-        self._policies[key] = Policy(tuple(by_device), by_bucket, rings.by_client, udp, nodes) if by_device else None
+        policy = Policy(tuple(by_device), shared=has_shares, by_client=rings.by_client, udp=udp, nodes=nodes)
+        self._policies[key] = policy if by_device else None
         return self._policies[key]
 
     def gap(self, plan: Plan) -> str:

@@ -23,7 +23,7 @@ class Order(msgspec.Struct, frozen=True):
     to_count: Mapping[IPAddress, BucketSet] = {}
     """The buckets that drain here."""
     to_look_up: Collection[IPAddress] | None = None
-    """The IPs to look for in conntrack, once after the start; None until the Services are known."""
+    """The IPs to look for in conntrack when forwarding begins, and otherwise None."""
     to_purge: Collection[IPAddress] = ()
     """The IPs whose closed connections are to be deleted from conntrack. Only one order names each."""
 

@@ -2,11 +2,11 @@
 
 An IP is of one of four kinds:
 
-    kind       owner   shares   holders
-    single     yes     no       the owner holds all buckets
-    shared     yes     yes      by the shares
-    routed     no      yes      by the shares
-    unshared   no      no       each node takes itself for the holder of all buckets
+    kind                owner   shares   holders
+    plain               yes     no       the owner holds all buckets
+    shared in layer 2   yes     yes      by the shares
+    shared and routed   no      yes      by the shares
+    formerly routed     no      no       each node takes itself for the holder of all buckets
 
 An IP without shares has rings only while this node drains it, or holds it while another drains.
 """
@@ -32,7 +32,7 @@ from speaker.steering.forwarding.phase import Phase
 from speaker.steering.forwarding.rings import Rings
 
 Moves: TypeAlias = dict[IPAddress, set[NodeName]]
-"""The IPs whose holders have changed, each with the nodes that this one must ask who else is in its new rings."""
+"""The IPs whose holders have changed, each with the nodes to ask who else is in this node's new rings, if any."""
 
 
 class Placement:
@@ -56,7 +56,7 @@ class Placement:
         """Return whether a BGP IP has shares."""
         return address in self.shares and self.shares[address].routed
 
-    def is_unshared(self, address: IPAddress) -> bool:
+    def is_formerly_routed(self, address: IPAddress) -> bool:
         """Return whether an IP has neither an owner nor shares."""
         return address not in self.shares and address not in self.owners.by_ip
 
@@ -150,7 +150,7 @@ class Placement:
 
     def _apply_shares(self, address: IPAddress, wanted: Shares, now: float) -> None:
         self.last_weights |= wanted.weights
-        rings = self.rings.setdefault(address, Rings(self._me, wanted.assignment))
+        rings = self.rings.setdefault(address, Rings(self._me, wanted.assignment, by_client=wanted.by_client))
         rings.rehash(by_client=wanted.by_client, now=now)
         for node in sorted(self._delays.nodes & wanted.assignment.keys()):
             rings.add(node, wanted.assignment[node], now)  # It still accepts the connections that reach it.
@@ -171,8 +171,7 @@ class Placement:
         else:
             rings.add(self._me, ALL, now)
             self._moves[address].update(wanted.absent)  # These have no share, but may have served until now.
-        shares_have_just_begun = rings.buckets_of(self._me) == ALL
-        if shares_have_just_begun:
+        if rings.buckets_of(self._me) == ALL:  # As when shares begin. Otherwise, a newcomer reports its connections itself.
             for node in sorted(newcomers):
                 rings.add(node, ALL, now)
                 self._moves[address].add(node)
@@ -182,7 +181,7 @@ class Placement:
         if address in self.owners.by_ip:
             self._move_whole(address, self.owners.by_ip[address], now)
         elif ended.routed and address in self.rings:
-            self._moves[address] |= self.rings[address].unshare(now)
+            self._moves[address] |= self.rings[address].end_routed_shares(now)
 
     # Nodes that begin to drain
 
@@ -205,8 +204,8 @@ class Placement:
     def follow_answer(self, answer: Answer, peers: Peers, now: float) -> None:
         """Record in which rings another node is, and those that it speaks for."""
         for address, buckets in answer.buckets_by_ip.items():
-            # Of an unshared IP, no node can tell which of its connections are old.
-            if self.is_unshared(address) or peers.fault(answer.node, address, self.shares.get(address)):
+            # Of a formerly routed IP, no node can tell which of its connections are old.
+            if self.is_formerly_routed(address) or peers.fault(answer.node, address, self.shares.get(address)):
                 continue
             if rings := self._kept_rings(address):
                 rings.answered(answer.node, buckets, answer.connections.get(str(address)), now)

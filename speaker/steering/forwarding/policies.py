@@ -24,14 +24,17 @@ def policies_for(placement: Placement, neighbors: Neighbors, peers: Peers, now: 
         in_laps = rings.others_in(ALL) if rings.is_draining else ()
         outdated = frozenset(filter(peers.has_outdated_rules, in_laps))
 
-        if placement.is_unshared(address):  # Each node takes itself for the holder, and would keep every new flow.
+        if placement.is_formerly_routed(address):  # Each node takes itself for the holder, and would keep every new flow.
             bypass = UdpBypass(draining)
         else:
             bypass = udp_bypass(address, rings, without_rules, peers, now)
-        has_udp_lap = rings.own_drain is not None or bypass != UdpBypass(draining)
+        all_are_bypassed = bypass == UdpBypass(draining)
+        has_udp_lap = rings.own_drain is not None or not all_are_bypassed
 
-        shared = placement.all_have_rules(address)
-        policy = neighbors.policy(address, rings, shared=shared, udp=has_udp_lap, bypass=bypass, outdated=outdated)
+        all_have_rules = placement.all_have_rules(address)
+        policy = neighbors.policy(
+            address, rings, all_have_rules=all_have_rules, udp=has_udp_lap, bypass=bypass, outdated=outdated
+        )
         if policy is not None:
             stance = _stance(address, placement, outdated, peers.world)
             policies[address] = replace(policy, returning=not without_rules, stance=stance)

@@ -55,7 +55,7 @@ class Reports:
         others: set[NodeName] = set()
         for address, rings in reported.items():
             buckets[address] = rings.promised()
-            if not is_question:  # A question comes only once, so its sender hears of all.
+            if not is_question:  # A question is not repeated once it is answered, so its sender must hear of all.
                 buckets[address] -= self._not_loaded(address, rings)
             others |= rings.others_in(rings.buckets_of(self.me))
             if rings.own_drain is not None and rings.own_drain.counts is not None:
@@ -97,7 +97,7 @@ class Reports:
         """Return how many connections each node has in the buckets that this one holds; None until they are counted."""
         forwarded: dict[IPAddress, dict[NodeName, int | None]] = defaultdict(dict)
         for address, rings in self.placement.rings.items():
-            if rings.drains and not self.placement.is_unshared(address):
+            if rings.drains and not self.placement.is_formerly_routed(address):
                 for node in sorted(rings.others_in(rings.held_by(self.me))):
                     forwarded[address][node] = rings.drains[node].connections
         return dict(forwarded)

@@ -1,7 +1,9 @@
 """Which nodes may have connections to one IP.
 
 Each bucket has a ring: first its holder, which gets the new connections, and then the nodes that drain, the latest
-holder first. Buckets with the same ring are kept together. For example, after a third of a's buckets went to b:
+holder first. This order only tells their age; a lap has its own.
+
+Buckets with the same ring are kept together. For example, after a third of a's buckets went to b:
 
     ("a",)      171 buckets
     ("b", "a")   85 buckets
@@ -28,19 +30,19 @@ Ring: TypeAlias = tuple[NodeName, ...]
 class Rings:
     """The rings of one IP, as node `me` sees them."""
 
-    def __init__(self, me: NodeName, assignment: Assignment) -> None:
+    def __init__(self, me: NodeName, assignment: Assignment, *, by_client: bool = False) -> None:
         self.buckets_by_ring: Mapping[Ring, BucketSet] = {(node,): buckets for node, buckets in assignment.items()}
         self.drains: dict[NodeName, Drain] = {}
         """The other nodes that drain."""
         self.own_drain: OwnDrain | None = None
-        self.by_client = False
+        self.by_client = by_client
         """Whether the bucket of a TCP connection follows from the client's IP instead of its port."""
         self.joining = NONE
         """The buckets whose holder is new to their ring, and has not said yet that its rules are loaded."""
         self.fresh = NONE
         """The buckets whose ring this node has joined as their holder. It has no older connections there."""
         self._unknown = NONE
-        """The buckets that this node holds without knowing who else drains them; see unshare()."""
+        """The buckets that this node holds without knowing who else drains them; see end_routed_shares()."""
         self._me = me
         self._polled: dict[NodeName, tuple[BucketSet, float]] = {}
         """The buckets in each node's last poll, and until when it keeps rules for them at least."""
@@ -116,7 +118,11 @@ class Rings:
         # A node that was draining other buckets has more connections now, so its drain begins again.
         for node in last_holders & self.drains.keys():
             self.drains[node] = Drain(since=now, heard_at=now, is_guess=False)
-        if self._me in last_holders and self.own_drain is not None:
+        if self._me in last_holders:
+            self._restart_own_drain(now)
+
+    def _restart_own_drain(self, now: float) -> None:
+        if self.own_drain is not None:
             self.own_drain = OwnDrain(since=now, counted_at=now, counts=self.own_drain.counts)
 
     def _with_rules_on(self, node: NodeName, now: float) -> BucketSet:
@@ -124,7 +130,7 @@ class Rings:
         polled, until = self._polled.get(node, (NONE, now))
         return self.buckets_of(node) | (polled if now < until else NONE)
 
-    def unshare(self, now: float) -> set[NodeName]:
+    def end_routed_shares(self, now: float) -> set[NodeName]:
         """Take all buckets, because a BGP IP has lost its shares. Return what assign() does.
 
         Nodes that get shares again before this one must not count on it in rings that it has never been in (invariant 1).
@@ -153,6 +159,8 @@ class Rings:
 
     def add(self, node: NodeName, buckets: BucketSet, now: float) -> None:
         """Let a node drain those of these buckets whose ring it is not in. Another node begins as a guess."""
+        if node == self._me and buckets - self.buckets_of(node):
+            self._restart_own_drain(now)
         self._change(buckets, partial(_with, node), now)
 
     def add_known(self, node: NodeName, buckets: BucketSet, now: float) -> None:

@@ -151,14 +151,14 @@ def routes(
     on_link: Callable[[NodeName], Hop | None],
     joining: BucketSet = NONE,
     *,
-    shared: bool = False,
+    all_have_rules: bool = False,
     bypass: UdpBypass = NO_BYPASS,
     outdated: AbstractSet[NodeName] = frozenset(),
 ) -> tuple[Route, ...]:
     """Return the routes on one link, leaving out the nodes that are not on it.
 
-    The holder of a `joining` bucket may have no rules for its ring yet, so a lap passes it by (invariant 1). If the IP
-    is `shared`, it has at least an outsider's rules, so packets still go to it first.
+    The holder of a `joining` bucket may have no rules for its ring yet, so a lap passes it by (invariant 1). If
+    `all_have_rules`, it has at least an outsider's rules, so packets still go to it first.
     """
 
     def lap(nodes: Ring, holder: NodeName, bypassed: AbstractSet[NodeName] = frozenset()) -> Lap:
@@ -170,7 +170,7 @@ def routes(
         holder = ring[0]
         if me not in ring:
             return Route(NONE, on_link(holder))
-        acts_as_holder = holder == me or (is_joining and not shared)
+        acts_as_holder = holder == me or (is_joining and not all_have_rules)
         to_holder = None if acts_as_holder else on_link(holder)
         in_lap = ring[1:] if is_joining else ring
         by_ports = tuple((ports, lap(in_lap, holder, nodes)) for ports, nodes in bypass.by_ports)
@@ -201,6 +201,8 @@ def _lap(
 
     A draining node with outdated rules may keep every packet, so it comes last (invariant 1). Speakers notice that at
     different times. Each one that skips such a node therefore sends it the packet later, and relies on no other to do so.
+
+    A holder with outdated rules is left out for the same reason. It still begins and ends the lap, so it counts in its size.
     """
     size = len(others) + 1
     if not others:

@@ -33,6 +33,7 @@ def udp_bypass(address: IPAddress, rings: Rings, without_rules: frozenset[NodeNa
         nodes = _with_lone_guesses(unfit | unfit_for_port, rings)
         ports_by_nodes[nodes].append(port)
 
+    # The default passes by every node that is unfit for some port.
     # Only exceptions name their ports, so that IPs with different ports can share their rules.
     default = _with_lone_guesses(unfit.union(*ports_by_nodes), rings)
     exceptions = tuple((tuple(ports), nodes) for nodes, ports in ports_by_nodes.items() if nodes != default)

@@ -72,7 +72,6 @@ class Loader:
         """The last policies, if they are wholly in effect."""
         self._seeding = Seeding()
         self._renew_at = 0.0
-        self._has_looked_up = False
 
         self._update_job = Job("update the rules", self._update, changed)
         self._seed_job = Job("read the open connections", self._seed, changed)
@@ -83,7 +82,7 @@ class Loader:
     @property
     def problem(self) -> str:
         """Why the rules are out of date; empty while updates work."""
-        return self._update_job.problem or self._seed_job.problem
+        return self._update_job.problem or self._seed_job.problem or self._look_up_job.problem
 
     @property
     def _in_effect(self) -> _Content:
@@ -98,7 +97,7 @@ class Loader:
         if not watched:
             self.hears_clients = None
         self._update_job.wake.set()
-        if not self._has_looked_up:
+        if order.to_look_up is not None:
             self._look_up_job.wake.set()
         if order.to_count:
             self._count_job.wake.set()
@@ -154,6 +153,10 @@ class Loader:
         return bool(_share_holders(self._in_effect.policies) - _share_holders(self._order.policies))
 
     async def _load(self, ordered: Policies) -> None:
+        """An order may take two commits. The first begins to record, and has the routes that are `loadable` without seeding.
+
+        Seeding then wakes this job again, and the second commit completes the order.
+        """
         if ordered == self._completed and self._watched == self._in_effect.watched:
             return
         recorded = self._seeding.to_record(ordered)
@@ -182,11 +185,11 @@ class Loader:
             self._update_job.wake.set()
 
     async def _look_up(self) -> None:
-        """Find out, once, to which IPs this node had connections before this speaker started."""
-        if self._has_looked_up or self._order.to_look_up is None:
+        """Find out to which IPs this node has connections from before it began to forward."""
+        if self._order.to_look_up is None:
             return
         in_use = await self._connections.addresses_in_use(self._order.to_look_up)
-        self._has_looked_up = True
+        self._order = replace(self._order, to_look_up=None)
         self._report(orders.ConnectionsFound(in_use))
 
     async def _count(self) -> None:

@@ -20,7 +20,7 @@ _IP: Final = ip_address("192.0.2.255")
 
 async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
     """Return why packets cannot be passed to other nodes, or an empty string."""
-    # A sample that uses every kind of rule.
+    # A sample that uses every kernel module that the rules need.
     loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),))
     routes = (Route(BucketSet(1), _IP, Lap(bytes(6), 3, _IP)),)
     policy = Policy(((loopback, routes),), shared=True, udp=True, nodes=frozenset({_IP}))

@@ -173,7 +173,7 @@ def test_unplugged_node_gets_packets_until_its_session_fails(health, forwards):
     neighbors.update(world(c=replace(health, evidence=UNPLUGGED)))
     rings = Rings("a", {"a": ALL})
     rings.add("c", ALL, 0)
-    assert bool(neighbors.policy(IP, rings, shared=True, udp=True)) == forwards
+    assert bool(neighbors.policy(IP, rings, all_have_rules=True, udp=True)) == forwards
 
 
 @pytest.mark.parametrize(

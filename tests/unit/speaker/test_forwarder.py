@@ -72,14 +72,15 @@ class Node:
     def kernel_reports(self, result, handing_over=()) -> None:
         self.forwarder.follow_kernel(result, handing_over, self.now)
 
-    def elect(self, *candidates: str, shares=None, sharers=(), nodes=None) -> None:
+    def elect(self, *candidates: str, shares=None, sharers=(), nodes=None, complete=True) -> None:
         world = a_world("a b c", self.service, *sharers, me=self.me, members=" ".join(candidates), links=(LINK,), node=nodes)
         world = replace(world, cluster=replace(world.cluster, health=dict(self.health)))
         before, after = self.plan.decisions.get(self.service.key), decide(self.service, world)
         self.plan.adopt(after)
         self.hosts.follow_cluster(world.cluster)
         self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.now)
-        self.forwarder.advance(phase.Event.PLAN_COMPLETE, self.now)
+        if complete:
+            self.forwarder.advance(phase.Event.PLAN_COMPLETE, self.now)
 
     def order(self, seconds: float = 0):
         """Take a step, but load no rules."""
@@ -212,6 +213,7 @@ def test_a_starting_speaker_reads_conntrack_before_it_denies_connections(connect
     assert bool(outbox) == survey
     node.kernel_reports(ConnectionsFound(frozenset(connections)))
     node.step()
+    assert node.order().to_look_up is None
     node.step(ROUND_S)
     assert reports(outbox) == [(SECOND, buckets)]
 
@@ -244,6 +246,40 @@ def test_a_node_reports_connections_from_before_its_start_only_once_its_rules_le
     (route,) = node.step()
     assert route.tcp.size == 3
     assert reports(outbox) == [(SECOND, ALL)]
+
+
+def test_a_speaker_that_was_off_reads_conntrack_again_before_it_denies_connections() -> None:
+    node = after_a_move(FIRST)
+    node.forwarder.advance(phase.Event.CANNOT_FORWARD, node.now)
+    assert (node.forwarder.phase, node.step()) == (Phase.OFF, [])
+    node.forwarder.advance(phase.Event.CAN_FORWARD, node.now)
+    outbox = node.hears(Query(SECOND, (str(VIP),)))
+    assert list(node.order().to_look_up) == [VIP]
+    node.kernel_reports(ConnectionsFound(frozenset({VIP})))
+    node.step()
+    node.step(ROUND_S)
+    assert reports(outbox) == [(SECOND, ALL)]
+
+
+@pytest.mark.parametrize("by_client", [False, True])
+@pytest.mark.parametrize("connections", [(), (VIP,)])
+def test_a_starting_speaker_drains_a_shared_ip_only_if_it_has_connections(connections, by_client) -> None:
+    node = Node(THIRD, connections=connections)
+    shares = {VIP: Shares(dict.fromkeys(IPS, 1), by_client=by_client)}
+    node.elect(*IPS, shares=shares, complete=False)
+    node.step()
+    node.elect(*IPS, shares=shares)
+    node.step(PATIENCE_S)
+    assert bool(node.order().to_count) == bool(connections)
+
+
+def test_an_empty_node_that_enters_more_rings_counts_again_before_it_leaves() -> None:
+    rings = Rings(FIRST, {SECOND: ALL})
+    rings.add(FIRST, ONE, now=0)
+    assert rings.counted(Counter(), began=10, now=10, still_announces=False)
+    rings.add(FIRST, ALL, now=13)
+    rings.counted(Counter(), began=12, now=14, still_announces=False)
+    assert rings.promised() == ALL
 
 
 def test_the_next_owner_learns_of_a_draining_node_that_has_no_speaker() -> None:
@@ -524,7 +560,7 @@ def test_a_node_that_is_about_to_leave_a_ring_does_not_report_rules_for_it() -> 
 def test_after_a_bgp_ip_has_lost_its_shares_a_node_reports_only_the_rings_that_it_was_in() -> None:
     shares = Shares(dict.fromkeys(IPS, 1), routed=True)
     rings = Rings(FIRST, shares.assignment)
-    rings.unshare(now=0)
+    rings.end_routed_shares(now=0)
     assert rings.promised() == shares.assignment[FIRST]
     rings.assign(shares.assignment, now=0)
     assert rings.promised() == ALL
