@@ -216,6 +216,8 @@ class Core:
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Handle an input and return its effects."""
         now = self._measure_lag(now)
+        if isinstance(event, (PacketReceived, StreamAccepted, StreamConnected)):
+            self.members.release_meta()
         effects = self._dispatch(event, now)
         return self._finish_call(effects, now)
 
@@ -239,7 +241,8 @@ class Core:
                 self.members.leave(now)
                 self._leave_unreported = True
             case UpdateMeta(meta=meta):
-                self.members.set_meta(meta)
+                is_cut_off = self._safeguards is not None and self._safeguards.is_cut_off(now)
+                self.members.set_meta(meta, hold=is_cut_off)
             case BePatient():
                 self._patience_reason = event.reason
                 self._asks_others_for_patience = event.ask_others

@@ -152,6 +152,7 @@ class Members:
         self._vetoes = vetoes
         self._any_key = any_key  # Whether our marker says that we accept every key (keying.py).
         self._asks_patience = False
+        self._meta_is_held = False
         self.own = Record(
             name=config.name,
             address=config.advertised.packed,
@@ -262,15 +263,23 @@ class Members:
         own = self.own
         return Alive(own.incarnation, own.name, own.address, own.port, own.meta, own.versions)
 
-    def set_meta(self, meta: bytes) -> None:
-        """Gossip new metadata under a new incarnation."""
+    def set_meta(self, meta: bytes, *, hold: bool = False) -> None:
+        """Gossip new metadata under a new incarnation; with `hold`, not before release_meta()."""
         profile = self._config.profile
         if profile and self._asks_patience:
             profile = ASKS_PATIENCE
         self.own.meta = marked(profile, meta, any_key=self._any_key)
-        self.own.incarnation = _next_incarnation(self.own.incarnation)
         self.changes += 1
-        self._gossip(self.own_alive())
+        self._meta_is_held = True
+        if not hold:
+            self.release_meta()
+
+    def release_meta(self) -> None:
+        """Gossip the metadata that set_meta() has held back, if any."""
+        if self._meta_is_held:
+            self._meta_is_held = False
+            self.own.incarnation = _next_incarnation(self.own.incarnation)
+            self._gossip(self.own_alive())
 
     def ask_patience(self, *, asks: bool) -> None:
         """Publish whether this member asks for patience."""
@@ -285,6 +294,7 @@ class Members:
         """Broadcast that this member is leaving. Idempotent."""
         if self.leaving:
             return
+        self._meta_is_held = False  # It would revive this member.
         own = self.own
         own.state = State.LEFT
         own.since = now

@@ -4,6 +4,7 @@
     a member is suspected                                 the checkers test its host and tell it, ten times a second
     the suspect's kernel accepts or refuses a connection  the process is slow or restarting: wait, for up to RESTART_LIMIT_S
     the suspect sends a packet                            the link is slow: the suspicion lasts at least PATIENCE_S
+    this member hears nobody                              its new metadata waits: the incarnation would refute a true suspicion
     this member hears others again after a silence        it was cut off itself: each suspect gets as long again, once
     another member declares a death                       it counts as an accusation, unless this member's own suspicion agrees
     a member is declared dead                             the leaders tell it until it is reaped, so that it can refute at once
@@ -112,6 +113,10 @@ class Safeguards:
     def hears_nobody(self, now: float) -> bool:
         """Return whether no packet has arrived for a whole suspicion timeout."""
         return self._waited_s(self.heard_at, now) >= self._timeout_s
+
+    def is_cut_off(self, now: float) -> bool:
+        """Return whether this member misses others and hears nobody. It may still be heard, but could not serve."""
+        return bool(self._died_at or self._members.suspects()) and self.hears_nobody(now)
 
     def doubts(self, verdict: Dead, now: float) -> bool:
         """Return whether a death needs this member's own verdict: its sender may just have been cut off."""
