@@ -12,7 +12,7 @@ from config.model import IPAddress, ServiceKey
 from speaker.admission.advertisers import AdvertiserLookup
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.runner import Admission
-from speaker.bgp.advertising import successors
+from speaker.bgp.advertising import sharing, successors
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide import memo
 from speaker.decide.admission import Facts, admit_route
@@ -104,19 +104,21 @@ class RouteAdmission:
         lacks_rules = bool(service.direct_return) and self._admission.is_steering_starting()
         if lacks_rules and _others_may_steer(world) and successors.others_may_advertise(service, world):
             rules_deadline = self._rules_deadlines.setdefault(service.key, now + READY_WAIT_S)
-        if not proxy_deadline and not rules_deadline:
+        crashed_node = sharing.better_crashed_node(service, world)
+        if not proxy_deadline and not rules_deadline and crashed_node is None:
             return wanted
         facts = Facts(
             previous_owner=successors.predecessor(service, world),
             wait_for_proxy_until=proxy_deadline,
             wait_for_rules_until=rules_deadline,
+            better_crashed_node=crashed_node,
         )
         verdict = admit_route(service, world, facts, now)
         if verdict is None:
             return wanted
         if verdict.reason is Reason.WAITING_FOR_STEERING:
             self._admission.recheck(service.addresses[0], now + RULES_POLL_S)
-        else:
+        elif verdict.reason is Reason.WAITING_FOR_KUBE_PROXY:
             self._proxy_gate.ask_about_group(service, world)
             self._admission.recheck(service.addresses[0], proxy_deadline)
         return BgpDecision(service.key, (), verdict.reason, verdict.detail)

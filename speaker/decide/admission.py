@@ -66,6 +66,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """The limit of the wait for the local kube-proxy; 0 once it serves the IP."""
     wait_for_rules_until: float = 0.0
     """The limit of the wait for the nftables rules of traffic steering; 0 once they are loaded."""
+    better_crashed_node: NodeName | None = None
+    """BGP only: a node that serves more Services on the IP, and whose routes a router keeps after its speaker's crash."""
 
     # BGP only: while the IP moves away from this node.
     successor: NodeName | None = None
@@ -130,6 +132,9 @@ def admit_route(service: Service, world: World, facts: Facts, now: float) -> Ver
         return Verdict(Answer.YES, Reason.WAITING_FOR_SUCCESSOR, detail, facts.wait_for_successor_until)
 
     # The reasons to delay a new route.
+    if facts.better_crashed_node is not None:
+        detail = f"{facts.better_crashed_node} serves more or older Services on {ip}, and keeps its routes while its speaker restarts"
+        return Verdict(Answer.NO, Reason.SHARERS_DISAGREE, detail)
     if facts.previous_owner is None:  # No other node would serve during a wait.
         return None
     return _wait_for_proxy(ip, world, facts, now) or _wait_for_rules(ip, world, facts, now)

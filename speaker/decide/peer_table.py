@@ -13,7 +13,7 @@ For example:
     all is well                 ALIVE     UNWATCHED   LIVE
     a power cut                 DEAD      SILENT      PRESUMED for the length of a pause, then NONE
     a shutdown                  LEFT      SILENT      NONE
-    its speaker crashes         DEAD      ANSWERS     as in a power cut
+    its speaker crashes         DEAD      ANSWERS     as in a power cut, but see `crashed`
     its speaker is replaced     LEFT      ANSWERS     RETAINED with graceful restart
 
 Speaker and Host are stored in the PeerTable, and change only as SPEAKER_TRANSITIONS and
@@ -39,7 +39,7 @@ from config.model import Peer as BgpPeer
 from config.selectors import selects
 from speaker.decide.election import cluster_index
 from speaker.decide.health import Check, Health, NodeHealth, Steers, Stopping, peer_id
-from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
+from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S, REPLACEMENT_S
 from speaker.decide.world import NO_NODES, Cluster
 
 if TYPE_CHECKING:  # lbctl uses this module, and should not load memberlist.
@@ -150,6 +150,9 @@ _SIGNS_OF_LIFE: Final = frozenset({Event.JOINED, Event.REFUTED, Event.PROBE_ANSW
 
 # What this speaker observes
 
+_HOST_ANSWERED_S: Final = 9.0
+"""memberlist lets a suspicion last 10 s if the suspect's host keeps answering, and otherwise a few seconds."""
+
 
 @dataclass(slots=True)
 class Row:
@@ -165,6 +168,8 @@ class Row:
     """When the host became SILENT."""
     pod_still_ready: bool = False
     """Whether Kubernetes has yet to notice that the speaker is gone."""
+    has_crashed: bool = False
+    """Whether a DEAD speaker's host has outlived it: it kept answering, and its kubelet reported the Pod as not ready."""
     went_in_maintenance: bool = False
     """Whether the node dropped out of the elections during maintenance."""
     out_of_touch_at: float = math.inf
@@ -188,6 +193,8 @@ class PeerTable:
         """The other members, with their addresses."""
         self.confirmed_deaths = 0
         """Counts the DEAD speakers whose Pod stopped being ready. Behind a partition, they may have announced this node's IPs."""
+        self.crashed = NO_NODES
+        """The nodes whose speaker had a BGP session, and crashed less than REPLACEMENT_S ago."""
         self.wake_at: float | None = None
         self._ready_pods = ready_pods
         self._rows: dict[NodeName, Row] = {}
@@ -277,12 +284,13 @@ class PeerTable:
         return completed
 
     def tick(self, now: float) -> bool:
-        """Follow the time and the Pods; return whether may_advertise() or `confirmed_deaths` has changed."""
-        before = (self._presumed, self.confirmed_deaths)
+        """Follow the time and the Pods; return whether may_advertise(), `crashed` or `confirmed_deaths` has changed."""
+        before = (self._presumed, self.crashed, self.confirmed_deaths)
         self._follow_pods(now)
         self._presume_routes(now)
+        self._follow_crashes(now)
         self._forget_departed(now)
-        return before != (self._presumed, self.confirmed_deaths)
+        return before != (self._presumed, self.crashed, self.confirmed_deaths)
 
     # Questions
 
@@ -349,6 +357,8 @@ class PeerTable:
         row.suspected_at = min(row.suspected_at, now) if is_missed else math.inf
         row.gone_at = now if row.is_gone else math.inf
         row.pod_still_ready = state in {Speaker.LEFT, Speaker.DEAD} and node in self._ready_pods()
+        host_has_answered = now >= row.suspected_at + _HOST_ANSWERED_S
+        row.has_crashed = state is Speaker.DEAD and host_has_answered and not row.pod_still_ready
         if state is Speaker.DEAD:
             row.out_of_touch_at = min(row.out_of_touch_at, now)
         is_member = state in {Speaker.ALIVE, Speaker.SUSPECTED}
@@ -412,6 +422,15 @@ class PeerTable:
                 deadlines.append(row.suspected_at + KUBERNETES_NOTICES_S)
         self._presumed = frozenset(presumed)
         self.wake_at = min(deadlines, default=None)
+
+    def _follow_crashes(self, now: float) -> None:
+        crashed = set()
+        for node, row in self._rows.items():
+            expires_at = row.suspected_at + REPLACEMENT_S
+            if row.has_crashed and now < expires_at and self._may_have_had_session(node):
+                crashed.add(node)
+                self.wake_at = min(expires_at, self.wake_at or math.inf)
+        self.crashed = frozenset(crashed)
 
     def _forget_departed(self, now: float) -> None:
         """Drop the rows that only say that a speaker went long ago. A DEAD one stays, because a partition may last."""

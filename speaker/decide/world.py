@@ -279,6 +279,9 @@ class Speakers:
     Those speakers have probably taken over its IPs.
     """
 
+    crashed: frozenset[NodeName] = NO_NODES
+    """The nodes whose speaker has crashed lately, while their host runs. With graceful restart, routers still have their routes."""
+
     @cached_property
     def node_of(self) -> Mapping[bytes, NodeName]:
         """The node of each MAC address. If two nodes claim one, the first by name wins."""
@@ -318,6 +321,8 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
     """The health of every member; empty unless all of them rank nodes by health."""
     may_advertise: frozenset[NodeName] = NO_NODES
     """See Speakers. Speakers differ in this, so no layer 2 election uses it."""
+    crashed: frozenset[NodeName] = NO_NODES
+    """Likewise."""
 
 
 class World(msgspec.Struct, frozen=True, eq=False, weakref=True):

@@ -192,6 +192,7 @@ class Membership:
             unreached,
             self._partition.guard.carrier,
             lost_address=lost_address,
+            crashed=self.peers.crashed,
         )
         if current != previous:
             self._speakers = current

@@ -236,7 +236,7 @@ class Observer:
             nodes = self._nodes(before.nodes, stale_nodes)
         previous = (before.config, before.nodes, before.members, before.all_ours, before.health, before.may_advertise)
         current = (config, nodes, speakers.members, speakers.all_ours, speakers.health, speakers.may_advertise)
-        if current == previous:
+        if current == previous and speakers.crashed == before.crashed:
             return before
         return Cluster(
             config,
@@ -246,6 +246,7 @@ class Observer:
             speakers.all_ours,
             speakers.health,
             speakers.may_advertise,
+            speakers.crashed,
         )
 
     def _nodes(self, before: Mapping[NodeName, Node], stale: Collection[str]) -> Mapping[NodeName, Node]:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from speaker.decide.promises import KUBERNETES_NOTICES_S
+from speaker.decide.promises import KUBERNETES_NOTICES_S, REPLACEMENT_S
 from speaker.health.monitor import BGP_START_S
 from tests.simulation.cluster.story import Ip, Layout
 from tests.simulation.scripts.controls import Controls, run
@@ -125,5 +125,28 @@ def test_a_new_session_that_ends_retains_nothing_while_another_is_still_awaited(
         router.refuses.append(node)
         router.end_session(node)
         assert await controls.world.until(lambda: next_hops(controls) == ("n2",), 1)
+
+    run(two_routers(), script)
+
+
+@pytest.mark.parametrize(("mode", "wait_s"), [("bgp-graceful", REPLACEMENT_S), ("bgp", 10)])
+def test_after_a_crash_the_others_wait_longer_if_the_router_keeps_the_routes(mode, wait_s):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(5)
+        await controls.kill_speaker(controls.node("n1"))
+        assert await next_hops_during(controls, asyncio.sleep(wait_s)) <= {("n1",), ()}
+        assert await controls.world.until(lambda: "n2" in next_hops(controls), 3)
+
+    run(layout(3, mode), script)
+
+
+def test_no_route_is_withdrawn_for_a_crashed_node_that_has_none():
+    async def script(controls):
+        controls.cluster.pools["bgp-graceful-bfd"].router.refuses.append(controls.node("n1"))
+        await controls.wait_for_pods()
+        await controls.wait_for(lambda: next_hops(controls) == ("n2",))
+        await controls.kill_speaker(controls.node("n1"))
+        assert await next_hops_during(controls, asyncio.sleep(25)) == {("n2",)}
 
     run(two_routers(), script)

@@ -16,7 +16,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from config.model import NodeName
+from config.model import NodeName, Peer
 from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.decide import maintenance, serving, sharing
 from speaker.decide.peer_table import Routes, routes_at
@@ -66,8 +66,29 @@ def _limited_to_best_nodes(service: Service, world: World) -> Service:
     )
 
 
-def _best_nodes(group: Group, world: World) -> frozenset[NodeName]:
-    """Return the nodes that serve the most Services of the group, avoiding broken nodes."""
+def better_crashed_node(service: Service, world: World) -> NodeName | None:
+    """Return a node that serves the group better than this one, and whose routes outlive its crashed speaker.
+
+    Nobody can ask whether it has advertised the IP. So this is a reason to add no route, but none to withdraw one.
+    """
+    if not world.cluster.crashed or not service.different_pods or not sharing.is_shared(service, world):
+        return None
+    best = sharing.nodes_by_rule(sharing.linked_group(service, world), world, _best_nodes_despite_crashes)
+    if world.me in best:
+        return None
+    return min(best & world.cluster.crashed, default=None)
+
+
+def _best_nodes_despite_crashes(group: Group, world: World) -> frozenset[NodeName]:
+    retained = set()
+    for node in world.cluster.crashed:
+        if any(peer.graceful_restart for peer in _peers_for(world.cluster, group, node)):
+            retained.add(node)
+    return _best_nodes(group, world, working=frozenset(retained))
+
+
+def _best_nodes(group: Group, world: World, working: frozenset[NodeName] = NO_NODES) -> frozenset[NodeName]:
+    """Return the nodes that serve the most Services of the group, avoiding broken nodes. Those `working` are not checked."""
     cluster = world.cluster
     nodes_per_service = []
     all_nodes: set[NodeName] = set()
@@ -76,7 +97,7 @@ def _best_nodes(group: Group, world: World) -> frozenset[NodeName]:
         nodes = [node for node in sharer.ready_nodes if _may_advertise(cluster, sharer, node)]
         nodes_per_service.append(nodes)
         all_nodes.update(nodes)
-    broken = {node for node in all_nodes if _is_broken(world, group, node)}
+    broken = {node for node in all_nodes - working if _is_broken(world, group, node)}
     return sharing.best_nodes(nodes_per_service, broken)
 
 
@@ -112,6 +133,9 @@ def _has_lost_routers(cluster: Cluster, group: Group, node: NodeName) -> bool:
     health = cluster.health.get(node)
     if health is None or not health.peers_down:
         return False
-    peers = [peer for service in group.services for peer in listed_peers(service, cluster, node)]
-    states = {routes_at(peer, node, cluster) for peer in peers}
+    states = {routes_at(peer, node, cluster) for peer in _peers_for(cluster, group, node)}
     return states == {Routes.NONE}
+
+
+def _peers_for(cluster: Cluster, group: Group, node: NodeName) -> list[Peer]:
+    return [peer for service in group.services for peer in listed_peers(service, cluster, node)]
