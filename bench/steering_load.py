@@ -26,7 +26,7 @@ from bench.table import Row
 from config.model import InterfaceName, NodeName
 from lab.clients.traffic_runner import clean_for_s
 from lab.cluster import downloads
-from lab.cluster.handle import running
+from lab.cluster.handle import Cluster, running
 from lab.cluster.testbed import DIRECT, RATE, install
 from lab.faults.model import Kill
 from lab.network import setns
@@ -42,24 +42,34 @@ MEMORY_MIB: Final = 100
 PARTS: Final = ("rules", "connections", "services")
 
 
+def add_connections(cluster: Cluster, node: str, ip: str, connections: int) -> None:
+    """Put this many open connections to an IP into a node's conntrack table."""
+    entry = f"-I -p tcp -d {ip} --dport 80 --state ESTABLISHED -u SEEN_REPLY,ASSURED -t 600"
+    entries = "".join(f"{entry} -s 203.0.113.{n // 50_000} --sport {10_000 + n % 50_000}\n" for n in range(connections))
+    cluster.run(node, "conntrack", "--load-file", "-", stdin=entries)
+
+
+def delete_connections(cluster: Cluster, node: str) -> None:
+    """Remove them again."""
+    cluster.run(node, "conntrack", "--delete", "--orig-src=203.0.113.0/24")
+
+
 def power_cut(bed: Testbed, connections: int = 0) -> tuple[float, float]:
     """Return the time from the first failed connection to the last, and the surviving speakers' highest peak of memory."""
     bed.power_on()
     bed.wait_calm()
     cluster, ip = bed.cluster, bed.ips[TARGET]
     survivors = [node for node in cluster.nodes if node != bed.victim]
-    entry = f"-I -p tcp -d {ip} --dport 80 --state ESTABLISHED -u SEEN_REPLY,ASSURED -t 600"
-    entries = "".join(f"{entry} -s 203.0.113.{n // 50_000} --sport {10_000 + n % 50_000}\n" for n in range(connections))
     with bed.traffic([TARGET], clean_s=8) as traffic:  # By then no node drains.
         for node in survivors if connections else ():
-            cluster.run(node, "conntrack", "--load-file", "-", stdin=entries)
+            add_connections(cluster, node, ip, connections)
         began = time.monotonic()
         cluster.inject(Kill(bed.victim))
         cut = time.monotonic()
         wait_for(lambda: clean_for_s(traffic, cut) >= 5, "the failover")
         failed = [one.start for one in traffic[TARGET] if not one.good and one.end > began]
     for node in survivors if connections else ():
-        cluster.run(node, "conntrack", "--delete", "--orig-src=203.0.113.0/24")
+        delete_connections(cluster, node)
     outage_s = max(failed) - min(failed) + 1 / RATE
     speakers = cluster.speakers()
     peak_mib = max(processes.status_mib(speakers[node], "VmHWM") for node in survivors)

@@ -46,21 +46,21 @@ def prepare(bed: Testbed) -> None:
 
 def downloads(bed: Testbed) -> Values:
     """Download over many connections and limited links."""
-    _settle(bed)
-    with _limited_links(bed):
+    settle(bed)
+    with limited_links(bed):
         for target in parts.both(bed, "bgp-files"):
             yield "downloads, Mbit/s", target, parts.throughput_mbit(bed, target, partial(parts.download, "/"))
 
 
 def uploads(bed: Testbed) -> Values:
     """Upload over many connections and limited links. A packet that a node passes on uses two nodes' links."""
-    _settle(bed)
-    with _limited_links(bed):
+    settle(bed)
+    with limited_links(bed):
         for target in parts.both(bed, "bgp-local"):
-            yield "uploads, Mbit/s", target, parts.throughput_mbit(bed, target, _upload)
+            yield "uploads, Mbit/s", target, parts.throughput_mbit(bed, target, upload)
 
 
-def _upload(start: float, connection: HTTPConnection) -> int:
+def upload(start: float, connection: HTTPConnection) -> int:
     """Return the bytes that arrive within TRANSFER_S of `start`. An answer shows that nginx has read the previous body."""
     size = 0
     while True:
@@ -73,7 +73,7 @@ def _upload(start: float, connection: HTTPConnection) -> int:
 
 
 @contextmanager
-def _limited_links(bed: Testbed) -> Iterator[None]:
+def limited_links(bed: Testbed) -> Iterator[None]:
     """Limit what each node sends, and what its switch port sends to it."""
     with ExitStack() as stack:
         for node in bed.cluster.nodes:
@@ -85,7 +85,7 @@ def _limited_links(bed: Testbed) -> Iterator[None]:
 def power(bed: Testbed) -> Values:
     """Cut a node's power under new and open connections, and watch until it has its routes and shares again."""
     bed.wait_calm()
-    _settle(bed)
+    settle(bed)
     topology = bed.cluster.topology
     ips = {target: bed.ips[target] for target in WEB_TARGETS}
     with OpenConnections(topology.netns(CLIENT), ips, TIMEOUT_S, count=HELD, every_s=1) as held:
@@ -96,7 +96,7 @@ def power(bed: Testbed) -> Values:
             cut_at = bed.cluster.inject(Kill(bed.victim))["unplugged"]
             time.sleep(POWER_OFF_S)
         bed.power_on()
-        _settle(bed)
+        settle(bed)
         returned_at = time.monotonic()
         wait_for(lambda: held.all_answered(since=returned_at), "the open connections after the return")
     for target, ip in ips.items():
@@ -149,7 +149,8 @@ def _new_speakers_mib(bed: Testbed, ips_with_shares: Collection[str]) -> list[fl
     return [rss_mib(pid) for pid in bed.cluster.speakers().values()]
 
 
-def _settle(bed: Testbed) -> None:
+def settle(bed: Testbed) -> None:
+    """Wait until all nodes have routes and shares."""
     with bed.traffic(WEB_TARGETS, clean_s=0.5):
         _wait_for_shares(bed, [bed.ips[DIRECT + target] for target in WITHOUT])
 
