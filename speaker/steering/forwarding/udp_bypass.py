@@ -50,19 +50,14 @@ def _with_lone_guesses(unfit: set[NodeName], rings: Rings) -> frozenset[NodeName
 def _unfit_by_port(address: IPAddress, rings: Rings, peers: Peers) -> Iterator[tuple[int, set[NodeName]]]:
     for service in services_at(address, peers.world):
         for port in service.udp_ports:
-            unfit = {node for node in rings.drains if _cannot_serve(node, service, peers)}
+            unfit = {node for node in rings.drains if _lacks_endpoint(node, service)}
             if port == DNS_PORT:  # Any Pod can answer a query, so a mere doubt is enough.
                 unfit |= {node for node, drain in rings.drains.items() if drain.fault or _may_be_down(node, peers)}
             yield port, unfit
 
 
-def _cannot_serve(node: NodeName, service: Service, peers: Peers) -> bool:
-    needs_endpoint = service.policy is TrafficPolicy.LOCAL and service.ready
-    if needs_endpoint and node not in service.ready_nodes:
-        return True
-    # Outdated rules may keep new flows, and those would fail when the terminating Pod stops (invariant 3).
-    runs_without_speaker = node not in peers.table.members and peers.table[node].host is Host.ANSWERS
-    return runs_without_speaker and node in service.leaving_nodes
+def _lacks_endpoint(node: NodeName, service: Service) -> bool:
+    return service.policy is TrafficPolicy.LOCAL and service.ready and node not in service.ready_nodes
 
 
 def _may_be_down(node: NodeName, peers: Peers) -> bool:
