@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from metallb_kernel.netfilter.flows import Flow
+from speaker.steering.forwarding.route_rules import ROUND_THE_RING
 from tests.simulation.cluster.cluster import Cluster, Service
 from tests.simulation.cluster.nftables import Packet
 from tests.simulation.cluster.node import Node
@@ -75,6 +76,9 @@ class Invariants:
     def _check_new(self, packet: Packet, trip: Trip) -> None:
         """The first packet of a connection was passed on."""
         *passing, last = trip.nodes
+        if _has_speaker(last) and _began_lap(last, packet, trip):
+            # The running speakers have made it the holder. Current rules would have returned the packet to it too.
+            passing = passing[: passing.index(last)]
         outdated = [node for node in passing if not _has_speaker(node)]
         if not outdated:
             return
@@ -131,6 +135,11 @@ class Invariants:
 
 def _has_speaker(node: Node) -> bool:
     return node.speaker is not None and not node.speaker.exited
+
+
+def _began_lap(node: Node, packet: Packet, trip: Trip) -> bool:
+    hops_since = len(trip.nodes) - 1 - trip.nodes.index(node)
+    return hops_since > 0 and packet.ttl == ROUND_THE_RING - hops_since
 
 
 def _was_recording(node: Node) -> bool:

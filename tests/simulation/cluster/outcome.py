@@ -74,6 +74,8 @@ class Step:
     cells: dict[str, Cell]
     """The set-up of each Service."""
     length_s: float = 0
+    unreliable: frozenset[str] = frozenset()
+    """The nodes that had a bad link in an earlier step, and still report UnreliableLink."""
 
 
 @dataclass(frozen=True, slots=True)

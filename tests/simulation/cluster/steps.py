@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from speaker.decide.health import UNRELIABLE_LINK
 from tests.allowed_losses import REPEAT_S, Cell, Disruption
 from tests.simulation.cluster import reach
 from tests.simulation.cluster.cluster import Cluster, Service
@@ -13,6 +14,7 @@ from tests.simulation.cluster.plan import MODES
 from tests.simulation.cluster.story import Event
 
 _NOBODY_IS_AWAY: Final = frozenset({Disruption.PLANNED, Disruption.POD_CRASH, Disruption.SESSION_REFUSED})
+_BAD_LINKS: Final = frozenset({Disruption.FLAPPING_LINK, Disruption.LOSSY_LINK})
 
 
 class StepLog:
@@ -26,7 +28,7 @@ class StepLog:
 
     def begin(self, event: Event, disruption: Disruption) -> None:
         cells = {service.name: self._cell(service, event) for service in self._cluster.services}
-        self._steps.append(Step(event, disruption, self._now, cells))
+        self._steps.append(Step(event, disruption, self._now, cells, unreliable=self._unreliable_nodes()))
 
     def end(self) -> None:
         step = self._steps[-1]
@@ -42,6 +44,18 @@ class StepLog:
     @property
     def _now(self) -> float:
         return self._cluster.world.now - self._began_at
+
+    def _unreliable_nodes(self) -> frozenset[str]:
+        """A false alarm excuses nothing, so the link must really have been bad."""
+        had_bad_link = {name for step in self._steps if step.disruption in _BAD_LINKS for name in step.event.node_names}
+        return frozenset(filter(self._reports_unreliable_link, had_bad_link))
+
+    def _reports_unreliable_link(self, name: str) -> bool:
+        program = self._cluster.nodes[name].speaker
+        if program is None or program.exited:
+            return False
+        health = program.speaker.reconciler.world.cluster.health
+        return name in health and UNRELIABLE_LINK in health[name].faults
 
     def _cell(self, service: Service, event: Event) -> Cell:
         cluster = self._cluster
