@@ -581,7 +581,7 @@ _ALL: Final = (
         "LB075",
         "Node unhealthy",
         "A health check fails, so the node's IPs and routes move to healthier nodes.",
-        "Repair what the reason names: link, switch port, kube-proxy or IP forwarding.",
+        "Repair what the reason names: link, switch port, kube-proxy or IP forwarding. Until then, drain the node.",
         Symptom.UNANNOUNCED,
         ("NODE_UNHEALTHY",),
     ),
@@ -779,7 +779,7 @@ _ALL: Final = (
         "LB180",
         "Unreliable link",
         "A node's link keeps failing or loses many packets. If the fault is known to be that node's, its IPs move to other nodes.",
-        "Check the node's cable, NIC and switch port. If several nodes report it, check the switch.",
+        "Drain the node, and check its cable, NIC and switch port. If several nodes report it, check the switch instead.",
         Symptom.NONE,
     ),
     Code(

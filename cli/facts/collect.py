@@ -32,6 +32,8 @@ def run(
     if options.output in {"text", "wide"} or status == EXIT_ERROR:
         sys.stdout.flush()
         for failure in facts.read_failures:
+            if failure.crd_missing and options.pre:  # Expected before the installation.
+                continue
             print(format_message(f"warning: cannot read {failure}"), file=sys.stderr)
         print(format_message(f"cluster: {facts.cluster}"), file=sys.stderr)
     return status

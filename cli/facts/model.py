@@ -32,6 +32,11 @@ class ReadFailure:
     def __str__(self) -> str:
         return f"{self.what}: {self.why}"
 
+    @property
+    def crd_missing(self) -> bool:
+        """Whether the cluster does not know this kind of object."""
+        return self.why.endswith("CRD is not installed")
+
 
 @dataclass(frozen=True, slots=True, order=True)
 class Daemon:

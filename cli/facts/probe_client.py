@@ -17,7 +17,9 @@ from kube import port_forward
 from kube.client import KubeClient
 from kube.errors import Forbidden, KubeError, NotFound
 
-PROBER: Final = ServiceAccount("network-asker", "Role asker of manifests/components/asking", "manifests/components/asking")
+PROBER: Final = ServiceAccount(
+    "network-asker", "Role asker of manifests/components/asking", "manifests/components/asking/asker.yaml"
+)
 TIMEOUT_S: Final = 15.0
 
 Sender = Callable[[bytes], Awaitable[bytes]]

@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from cli.__main__ import main
+from cli.facts.daemons import STATUS_READER, ServiceAccount
+from cli.facts.probe_client import PROBER
+from release.product import ROOT
 from tests.support.patience import PATIENCE_S
 from tests.unit.kube.responder import Line, Request, listing, responding
 
@@ -41,3 +44,20 @@ async def test_home_kubeconfig_wins_in_a_pod_even_if_its_cluster_is_slow(
     assert f"cluster: home ({server.url})" in errors
     assert "too many requests" not in errors
     assert asked["/api/v1/services"] == 2
+
+
+@pytest.mark.parametrize(("status", "warns"), [(404, False), (403, True)], ids=["no CRD", "no permission"])
+async def test_doctor_expects_missing_crds_before_the_installation(
+    status: int, capsys: pytest.CaptureFixture[str], *, warns: bool
+) -> None:
+    async def answer(request: Request, line: Line) -> None:
+        await (line.answer(status, b"no") if "metallb.io" in request.path else line.answer(200, listing(1)))
+
+    async with responding(answer) as server:
+        assert await asyncio.to_thread(main, ["doctor", "--pre", "--server", server.url]) == 0
+    assert ("cannot read IPAddressPool" in capsys.readouterr().err) is warns
+
+
+@pytest.mark.parametrize("account", [STATUS_READER, PROBER], ids=lambda account: account.name)
+def test_the_hint_for_a_missing_account_names_its_file(account: ServiceAccount) -> None:
+    assert f"name: {account.name}" in (ROOT / account.manifest).read_text()
