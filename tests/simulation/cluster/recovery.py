@@ -31,17 +31,25 @@ async def check(cluster: Cluster, clients: Clients, at: float) -> list[Finding]:
     for service in reachable:
         findings += _check_requests(clients, service, None, at)
 
-    replies: dict[Service, dict[IPAddress, list[Node]]] = {}
-    for service in reachable:
-        if service.pool.router is None:
-            replies[service] = {ip: clients.ask(ip, service.pool.network) for ip in service.addresses}
-    await asyncio.sleep(REPLIES_S)
+    replies = await _ask(clients, [service for service in reachable if service.pool.router is None])
+    # In a handover both nodes reply for a moment, and one is due just now: a hold-down lasts as long as the recovery may.
+    contested = [service for service, owners in replies.items() if any(len(set(nodes)) > 1 for nodes in owners.values())]
+    if contested:
+        replies |= await _ask(clients, contested)
     for service, owners in replies.items():
         if all(len(set(nodes)) == 1 for nodes in owners.values()):
             findings += _check_requests(clients, service, owners, at)
         else:
             findings.append(Finding("no recovery: an IP has not exactly one owner", f"{service}: {owners}", at, service.name))
     return findings
+
+
+async def _ask(clients: Clients, services: list[Service]) -> dict[Service, dict[IPAddress, list[Node]]]:
+    replies = {}
+    for service in services:
+        replies[service] = {ip: clients.ask(ip, service.pool.network) for ip in service.addresses}
+    await asyncio.sleep(REPLIES_S)
+    return replies
 
 
 def _check_requests(
