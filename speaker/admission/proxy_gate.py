@@ -56,6 +56,8 @@ class ProxyGate:
         self._now = asyncio.get_running_loop().time
         self._deadlines: dict[ServiceKey, dict[IPAddress, float]] = {}
         self._to_ask: dict[tuple[ServiceKey, IPAddress], Service] = {}
+        self._presumed: set[ServiceKey] = set()
+        """The Services that count as served only because the node seemed to have no kube-proxy."""
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
         self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
@@ -129,9 +131,18 @@ class ProxyGate:
         return self._boot_deadline
 
     def follow(self, key: ServiceKey, service: Service | None) -> None:
-        """Forget the answers about a Service that no longer has a lasting endpoint here."""
-        if service is not None and self._concerns(service) and self._me not in service.terminating_nodes:
-            return
+        """Forget the answers about a Service that no longer has a lasting endpoint here, and those from before kube-proxy ran."""
+        if self._presumed and self._has_proxy():
+            for presumed in sorted(self._presumed):
+                for ip in self._deadlines.get(presumed, ()):
+                    self._on_ready(ip)  # Whoever needs the answer asks again.
+                self._forget(presumed)
+            self._waits.clear()
+        if service is None or not self._concerns(service) or self._me in service.terminating_nodes:
+            self._forget(key)
+
+    def _forget(self, key: ServiceKey) -> None:
+        self._presumed.discard(key)
         for ip in self._deadlines.pop(key, ()):
             self._to_ask.pop((key, ip), None)
 
@@ -168,4 +179,9 @@ class ProxyGate:
                 return True
             if response is Result.TIMEOUT and service.former_health_port:
                 return False
-        return bool(service.former_health_port) or not own_ips or not self._has_proxy()
+        if service.former_health_port or not own_ips:
+            return True
+        if self._has_proxy():
+            return False
+        self._presumed.add(service.key)
+        return True

@@ -14,7 +14,7 @@ from speaker.admission.conflict_detection import ConflictDetector
 from speaker.admission.elections import Elections
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.admission.split_brain import SplitBrainGuard
-from speaker.decide import postponement, sharing
+from speaker.decide import postponement, serving, sharing
 from speaker.decide.admission import Answer, Facts, Verdict, admit, apply_verdicts
 from speaker.decide.plan import Decision, Plan, decide
 from speaker.decide.reason import Reason
@@ -143,9 +143,17 @@ class Admission:
         winner = election.winner or elections.winner()
         if winner != self._world.me:
             self._previous_owners[ip] = winner
-        elif before is not None and before.reason is Reason.WAITING_FOR_MEMBERS:  # The runner-up had it in this node's absence.
-            self._previous_owners[ip] = next(iter(election.ranking[1:]), None)
+        elif before is not None and before.reason is Reason.WAITING_FOR_MEMBERS:
+            self._previous_owners[ip] = self._owner_in_absence(ip, election)
         self._conflicts.follow(ip, elections.services, winner, answering=self._plan.announces(ip))
+
+    def _owner_in_absence(self, ip: IPAddress, election: Decision) -> NodeName | None:
+        """Guess who had an IP before this speaker joined: the runner-up, or else a node that serves some of its Services."""
+        if len(election.ranking) > 1:
+            return election.ranking[1]
+        world = self._world
+        others = (node for node in serving.nodes_with_endpoints(ip, world) or () if node != world.me)
+        return next((node for node in others if serving.serves(node, ip, world)), None)
 
     def _remove(self, ip: IPAddress, key: ServiceKey) -> None:
         if elections := self._elections.get(ip):

@@ -1,0 +1,48 @@
+"""A node that has booted takes an IP back only once its kube-proxy serves it."""
+
+import asyncio
+
+import pytest
+
+from metallb_kernel.local_http import Response
+from speaker.health.kube_proxy import Result
+from tests.simulation.cluster.story import Ip, Layout
+from tests.simulation.scripts.controls import run, speaker_on
+
+NO_ENDPOINT = Response(503, b'{"localEndpoints": 0}')
+
+
+def announces(node):
+    speaker = speaker_on(node)
+    return speaker is not None and bool(speaker.layer2.ownership.owned())
+
+
+@pytest.mark.parametrize(
+    ("workloads", "direct", "kube_proxy_late_s"),
+    [
+        pytest.param(("dns", "mail"), False, 0, id="without a runner-up"),
+        pytest.param(("dns",), True, 10, id="asked before kube-proxy ran"),
+    ],
+)
+def test_a_booted_node_waits_for_its_health_check_ports(workloads, direct, kube_proxy_late_s):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(5)
+        other, home = sorted(controls.nodes, key=announces)
+        controls.cluster.power_off(home)
+        await controls.wait_for(lambda: announces(other))
+        home.quirks.health_check = lambda _: NO_ENDPOINT if home.kube_proxy.synced else Result.REFUSED
+        home.quirks.holds_speaker = True
+        controls.cluster.boot(home, kube_proxy_late_s)
+        await asyncio.sleep(5)  # Its Pods become ready.
+        await controls.start_speaker(home)
+        await controls.wait_for(lambda: home.kube_proxy.synced)
+        await asyncio.sleep(4)
+        assert not announces(home)
+        assert announces(other)
+        home.quirks.health_check = None
+        await asyncio.sleep(0.5)
+        assert announces(home)
+
+    ip = Ip(host=70, mode="layer2", policy="Local", workloads=workloads, direct=direct)
+    run(Layout(nodes=2, recommended=direct, ips=(ip,), web_on=()), script)
