@@ -103,6 +103,9 @@ class Placement:
         is_involved = address in self.rings or self._me in {owner, last_owner}
         if not is_involved or self._kept_rings(address) is None:
             return
+        rings = self.rings[address]
+        if owner in rings.drains and rings.drains[owner].is_guess:  # It may have no rules, and must join like any newcomer.
+            rings.remove(owner, ALL, now)
         self._assign(address, {owner: ALL}, now)
         if owner == self._me and last_owner != owner:  # A last owner that only waited knows nothing of the ring.
             self._moves[address] |= self.owners.may_still_announce(address, now)

@@ -482,6 +482,16 @@ def test_a_node_that_is_cut_off_passes_packets_to_the_runner_up_if_no_node_drain
     assert [route.tcp.next for route in node.step()] == [IPS[THIRD]]
 
 
+def test_a_guess_that_wins_the_ip_gets_no_packets_before_it_has_rules() -> None:
+    node = after_a_move()
+    node.hears(Answer(FIRST, {}, NO_BUCKETS))
+    node.forwarder.claimed(VIP, FIRST, node.now)
+    node.elect(*IPS)
+    assert [route.hops for route in node.step()] == [[]]
+    node.hears(Query(FIRST, (str(VIP),)))
+    assert [route.holder for route in node.step()] == [IPS[FIRST]]
+
+
 def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothing() -> None:
     node = after_a_move()
     node.hears(Answer(FIRST, {}, {str(VIP): "0"}))
