@@ -2,7 +2,7 @@
 
     python -m bench.steering_release 2098e9de
 
-The two take turns in one real cluster. The part `move` is a planned move of a layer 2 IP whose owner has many
+For each part, the two take turns in one real cluster. The part `move` is a planned move of a layer 2 IP whose owner has many
 entries in conntrack. The part `uploads` has the uploads of `bench.direct_server_return --bgp`.
 """
 
@@ -80,6 +80,7 @@ def compare(cluster: Cluster, part: str, options: argparse.Namespace) -> None:
     if part == "move":
         bed = Testbed(cluster, [MOVED])
     else:
+        cluster.apply(Path(bgp.__file__).with_name("files.yaml").read_text(encoding="utf-8"))
         bed = Testbed(cluster, [*bgp.WEB_TARGETS, DIRECT + "bgp-files"])
         bgp.prepare(bed)
     values: dict[tuple[str, str], list[float]] = defaultdict(list)
@@ -105,12 +106,11 @@ def main() -> None:
     options = parser.parse_args()
     earlier = released(options.commit)
     leave_host_network(downloads.for_cluster)
-    with tempfile.TemporaryDirectory() as state, running(Path(state)) as cluster:
-        cluster.load_image(earlier.archive)
-        install(cluster, "recommended")
-        cluster.deploy_web()
-        cluster.apply(Path(bgp.__file__).with_name("files.yaml").read_text(encoding="utf-8"))
-        for part in sorted(options.parts):  # The uploads come last, because they remove the L2Advertisement.
+    for part in options.parts:
+        with tempfile.TemporaryDirectory() as state, running(Path(state)) as cluster:
+            cluster.load_image(earlier.archive)
+            install(cluster, "recommended")
+            cluster.deploy_web()
             compare(cluster, part, options)
 
 
