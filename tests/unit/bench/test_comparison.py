@@ -39,6 +39,8 @@ def test_every_row_is_measured():
 
 def test_dns_has_no_rows_about_connections():
     result = Result("metallb", "power", "dns", 1.5, recovered=True, moved_s=None, broken=0, failed_at=[0.0] * 20)
-    lines = comparison.tables(comparison.LAYER2, [result]).splitlines()
-    dns_rows = [line for line in lines if "for DNS" in line]
-    assert dns_rows == ["| the same for DNS requests, with `Local` | not run | not run | 1 s |"]
+    tables = comparison.tables(comparison.LAYER2, [result]).split("\n\n")
+    with_dns = [table for table in tables if "for DNS" in table]
+    assert [table.split(" | ")[0] for table in with_dns] == ["| event", "| seconds lost"]
+    for table in with_dns:
+        assert "| the same for DNS requests, with `Local` | not run | not run | 1 s |" in table.splitlines()
