@@ -351,6 +351,19 @@ async def test_a_connection_that_has_expired_from_the_sets_is_recognised_once_it
         assert net.tables["a"].contains("open", [flow.fingerprint])
 
 
+async def test_a_connection_that_the_holder_has_reset_does_not_hide_a_later_one(net: Network) -> None:
+    net.announce("c")
+    lost = await net.connect(40_000)
+    await net.steer("ab")
+    net.announce("a")
+    assert await ask(lost) == "reset"
+    lost.close()
+    net.announce("b")
+    later = await net.connect(40_000)
+    net.announce("a")
+    assert await ask(later) == "b"
+
+
 async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:
     await net.steer(THIRDS, shared=True)
     run("client", "sysctl -q net.ipv4.ip_no_pmtu_disc=1")

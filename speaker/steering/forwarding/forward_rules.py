@@ -181,6 +181,7 @@ class _Table:
         udp = group.family.fingerprint("udp")
         keep_open = f"update @open {{ {tcp} timeout {_idle_s(group.policy)}s }}"
         linger = f"update @open {{ {tcp} timeout {LINGER_MS}ms }}"
+        unclaimed = f"{group.family.ttl} <= {AFTER_ALL_LAPS}"
         rules = (
             f"meta l4proto udp update @open {{ {udp} timeout {BRIEF_S}s }}",
             "meta l4proto != tcp accept",
@@ -194,9 +195,11 @@ class _Table:
             # It goes on.
             f"{tcp} @opening {keep_open} delete @opening {{ {tcp} }} accept",
             f"{tcp} @open {keep_open} accept",
-            # No node knows it, as after a long silence. If this node serves it, another packet follows (invariant 2).
-            f"{group.family.ttl} <= {AFTER_ALL_LAPS} update @opening {{ {tcp} }}",
+            # No node knows it, as after a long silence. Unless this node resets it, a second packet follows (invariant 2).
+            f"{unclaimed} {tcp} @unclaimed {keep_open} delete @unclaimed {{ {tcp} }} accept",
+            f"{unclaimed} update @unclaimed {{ {tcp} }}",
         )
+        self._sets["unclaimed"] = _SET.format(size=1 << 16, timeout=IDLE_S)
         self._sets |= dict.fromkeys(_KNOWN, _SET.format(size=FLOWS_MAX, timeout=BRIEF_S))
         return self._chain(stem, rules)
 
