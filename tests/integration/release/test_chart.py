@@ -224,6 +224,12 @@ def test_an_image_is_used_unless_it_was_meant_for_metallb(naming: str, image: st
     assert images(text) == {used or product().image}
 
 
+@pytest.mark.parametrize("tag", ["v0.9.0", f"v{product().version}-2"])
+def test_tag_of_an_earlier_release_or_another_build_is_used(tag: str) -> None:
+    text = template(f"image: {{repository: example.org/metallb-py, tag: {tag}}}")
+    assert images(text) == {f"example.org/metallb-py:{tag}"}
+
+
 @pytest.mark.parametrize(
     ("release", "values", "fullname", "app"),
     [
