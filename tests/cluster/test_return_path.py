@@ -67,6 +67,8 @@ def test_direct_server_return_holds_through_a_rollout_a_killed_speaker_and_a_pow
             wait_for(lambda: cluster.speakers().get(victim, killed) != killed, "the new speaker")
             cluster.wait_installed()
         with connections(cluster, ip) as held:
+            wait_for(lambda: victim in held.open(20), "the restarted speaker to get its share back")
+        with connections(cluster, ip) as held:
             served = held.open(30)
             cluster.run(FIREWALL, "ip", "link", "set", f"to-{victim}", "nomaster")
             cluster.inject(faults.Kill(victim))
