@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 from ipaddress import ip_address
-from itertools import combinations
+from itertools import combinations, product
 from types import SimpleNamespace
 
 import pytest
 
 from metallb_kernel.netfilter.flows import Flow
-from speaker.decide.buckets import ALL
+from speaker.decide.buckets import ALL, NONE
 from speaker.steering.forwarding import forward_rules
 from speaker.steering.forwarding.routes import Device, Policy, routes
 from tests.simulation.cluster.nftables import Packet, Table
@@ -22,8 +22,8 @@ NODES_BY_IP = {ip: node for node, ip in NODE_IPS.items()}
 HOLDER = "a"
 
 
-def table_of(node, ring, outdated):
-    own_routes = routes(node, {ring: ALL}, NODE_IPS.get, outdated=outdated)
+def table_of(node, ring, outdated, joining=NONE):
+    own_routes = routes(node, {ring: ALL}, NODE_IPS.get, joining, outdated=outdated)
     policy = Policy(((DEVICE, own_routes),), udp=True)
     table = Table(forward_rules.KIND, SimpleNamespace(now=0), random.Random(0))  # noqa: S311
     table.commit(forward_rules.render({VIP: policy}), partial=False)
@@ -37,8 +37,8 @@ def path(protocol, ring, without_speaker, noticed_by):
     return follow(protocol, HOLDER, tables)
 
 
-def follow(protocol, first, tables):
-    packet = Packet(Flow(protocol, "", ip_address("203.0.113.1"), 40_001, VIP, 80))
+def follow(protocol, first, tables, port=40_001):
+    packet = Packet(Flow(protocol, "", ip_address("203.0.113.1"), port, VIP, 80))
     packet.reset("ack" if protocol == "tcp" else "")
     visited = [first]
     while visited[-1] in tables:
@@ -74,3 +74,23 @@ def test_a_tcp_packet_reaches_a_node_whose_return_only_some_speakers_have_notice
 def test_a_tcp_packet_reaches_a_node_that_a_holder_knows_of(first, ring_on_a, ring_on_b):
     tables = {"a": table_of("a", tuple(ring_on_a), set()), "b": table_of("b", tuple(ring_on_b), set())}
     assert follow("tcp", first, tables)[-1] == "c"
+
+
+@pytest.mark.parametrize("was_draining", [False, True])
+@pytest.mark.parametrize(("ring", "last_holder"), RINGS)
+def test_a_tcp_packet_reaches_every_node_while_only_some_have_seen_a_move(ring, last_holder, was_draining):
+    others = ring[1:]
+    with_connections = set(ring if was_draining else others)
+    old_ring = (last_holder, *sorted(with_connections - {last_holder}))
+    views = [(old_ring, NONE), (ring, NONE)]
+    if not was_draining:
+        views.append((ring, ALL))
+
+    possible_tables = [[table_of(HOLDER, ring, set())]]
+    for node in others:
+        possible_tables.append([table_of(node, seen, set(), joining) for seen, joining in views])
+    ports = iter(range(1024, 65_536))  # The tables remember the flows that they have kept.
+    for tables in product(*possible_tables):
+        for first in (HOLDER, last_holder):
+            visited = follow("tcp", first, dict(zip(ring, tables, strict=True)), next(ports))
+            assert with_connections <= set(visited), visited

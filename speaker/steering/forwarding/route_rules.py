@@ -113,14 +113,12 @@ def _round_the_ring(route: Route, lap: Lap, hops: int, family: Family) -> list[R
     return rules
 
 
-def _too_early(lap: Lap, hops: int) -> list[int]:
-    """Return after how many hops the holder takes a packet for one that has missed a node.
+def _too_early(lap: Lap, hops: int) -> range:
+    """Return after how many hops the holder takes a packet for one that has missed a node: one short of each lap.
 
-    It is one hop short if the lap began here, and two if it began at a second holder. In the latter case the packet
-    may just as well be on the right way, so it turns back only if a second lap follows.
+    An even earlier packet goes on as usual. It may come from a new holder that this node has not heard of.
     """
-    has_second_lap = hops > lap.size
-    return [lap.size - 1, lap.size - 2] if has_second_lap else [lap.size - 1]
+    return range(lap.size - 1, hops + 1, lap.size)
 
 
 def _is_last_due(lap: Lap, hops_done: int) -> bool:
