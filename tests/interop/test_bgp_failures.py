@@ -46,8 +46,11 @@ async def speaker(made: Sessions, folder: Path) -> AsyncIterator[tuple[Running, 
     async with running(folder) as us, watching(us) as bfd:
         made.advertise(us)
         bfd.want([watched(made.neighbors[name], PATIENT_MULTIPLIER) for name in made.named("bfd")])
-        await us.until(lambda: [session.transmit_interval_ms for session in bfd.status.sessions] == [100] * 4, "BFD is up")
         await us.until(lambda: all_up(made), "all sessions and routes")
+        # FRR restarts its BFD sessions once at the beginning, and only those in the latest status can be resumed.
+        outdated = bfd.status
+        await us.until(lambda: bfd.status is not outdated, "a new status")
+        await us.until(lambda: [session.transmit_interval_ms for session in bfd.status.sessions] == [100] * 4, "BFD is up")
         yield us, bfd
 
 
