@@ -139,11 +139,19 @@ def test_starvation_alone_is_reported_and_moves_nothing(names, recommended):
 def test_a_flapping_link_causes_two_failovers(size, times, up_s, carrier, recommended):
     async def script(controls, owners):
         ips = controls.cluster.services[0].addresses
-        earlier = [len(clients_moves(controls, ip)) for ip in ips]
-        await flap(controls, controls.node("n1"), times=times, up_s=up_s, carrier=carrier)
-        for ip, start in zip(ips, earlier, strict=True):
-            is_at_home = [node == "n1" for node in clients_moves(controls, ip)[start:]]
-            assert is_at_home == [False, True, False]
+
+        async def moves_during_flaps(count):
+            """Return for each IP whether each of the client's moves led to n1."""
+            earlier = {ip: len(clients_moves(controls, ip)) for ip in ips}
+            await flap(controls, controls.node("n1"), times=count, up_s=up_s, carrier=carrier)
+            return [[node == "n1" for node in clients_moves(controls, ip)[start:]] for ip, start in earlier.items()]
+
+        away_and_back = [False, True]
+        for moves in await moves_during_flaps(1):
+            # The replacement's last gratuitous ARP can fall between n1's return and its rejoining.
+            assert moves in (away_and_back, away_and_back * 2)
+        for moves in await moves_during_flaps(times - 1):
+            assert moves == [False]
         assert owners.homes_left() == {"n1"}
         assert ever_ranked_last(controls) == {"n1"}
         assert logged(controls, "node_impaired reason=LinkFlapping") == {"n1"}
