@@ -88,7 +88,8 @@ def test_a_tcp_packet_reaches_every_node_while_only_some_have_seen_a_move(ring, 
 
     possible_tables = [[table_of(HOLDER, ring, set())]]
     for node in others:
-        possible_tables.append([table_of(node, seen, set(), joining) for seen, joining in views])
+        own_tables = [table_of(node, seen, set(), joining) for seen, joining in views]
+        possible_tables.append(own_tables)
     ports = iter(range(1024, 65_536))  # The tables remember the flows that they have kept.
     for tables in product(*possible_tables):
         for first in (HOLDER, last_holder):
