@@ -18,6 +18,7 @@ from lab.network.topology import CONTROL_PLANE
 from lab.observation import daemons
 from lab.scenarios.stage import NAMESPACE
 from lab.waiting import until
+from speaker.health import flapping
 from tests.e2e.arp_capture import a_capture, catch_up
 from tests.e2e.conftest import Lab
 from tests.e2e.owners import ALL, SERVICES, answering, owners, split, until_answered_by
@@ -41,6 +42,10 @@ MATRIX = [(cut, after) for cut in CUTS for after in (1.0, 5.0, 30.0)] if LONG el
 @pytest.mark.parametrize(("cut", "after_s"), MATRIX, ids=[f"{cut}, healed after {after:g} s" for cut, after in MATRIX])
 async def test_one_owner_per_partition_and_one_after_healing(lab: Lab, tmp_path: Path, cut: str, after_s: float) -> None:
     words, sides = CUTS[cut]
+    loses_a_node = len(sides) > 1 and after_s >= 5.0
+    if LONG and loses_a_node:
+        # Soon after an earlier test's cut, this one would be a flap, and the IPs would not return at once.
+        await asyncio.sleep(flapping.WINDOW_S)
     async with split(lab) as (stage, addresses):
         before = await owners(stage)
         with a_capture(lab, tmp_path / "arp.pcapng") as capture:
