@@ -32,27 +32,34 @@ class Witness:
     """The members that this speaker has lost while its own network worked."""
 
     def __init__(self) -> None:
-        self._lost: dict[NodeName, tuple[float, bool]] = {}
-        """When each was declared dead, and whether most members stayed."""
+        self._lost_at: dict[NodeName, float] = {}
+        """When each missing member was declared dead."""
+        self._to_tell: dict[NodeName, bool] = {}
+        """The members to tell when they return, and whether most members stayed when each was lost."""
 
     def lost(self, node: NodeName, now: float, *, remaining: int) -> None:
         """Record a death. `remaining` counts the members after it, including this one."""
-        lost_lately = 1 + sum(now - at < WINDOW_S for at, _ in self._lost.values())
+        self._lost_at[node] = now
+        lost_lately = sum(now - at < WINDOW_S for at in self._lost_at.values())
         has_majority = remaining > lost_lately
         if not has_majority:
-            self.forget()
+            self.tell_nobody()
         if has_majority or lost_lately == 1:
-            self._lost[node] = (now, has_majority)
+            self._to_tell[node] = has_majority
 
-    def forget(self) -> None:
-        """Drop all deaths, because this node may be the one that is cut off."""
-        self._lost.clear()
+    def tell_nobody(self) -> None:
+        """Report none of the deaths so far, because this node may be the one that is cut off.
+
+        They still count, or the last member that it loses would seem to be the only other one.
+        """
+        self._to_tell.clear()
 
     def returned(self, node: NodeName, now: float) -> WasLost | None:
         """Return what to tell a member that has joined."""
-        if node not in self._lost:
+        lost_at = self._lost_at.pop(node, now)
+        if node not in self._to_tell:
             return None
-        lost_at, had_majority = self._lost.pop(node)
+        had_majority = self._to_tell.pop(node)
         return WasLost(now - lost_at, confirmed=had_majority)
 
 

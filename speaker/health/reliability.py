@@ -52,7 +52,7 @@ class Reliability:
                 self._lost(NodeName(member.name), now)
                 self._timer.set(now)
             case effects.Isolated():
-                self._witness.forget()
+                self._witness.tell_nobody()
             case effects.Joined(member=member):
                 node = NodeName(member.name)
                 if message := self._witness.returned(node, now):
@@ -65,10 +65,9 @@ class Reliability:
     def _lost(self, node: NodeName, now: float) -> None:
         speakers = self._membership.speakers
         self._lacked_carrier = not speakers.carrier
+        self._witness.lost(node, now, remaining=len(speakers.members or ()))
         if speakers.isolation or not speakers.carrier or self.ranks_last:
-            self._witness.forget()
-        else:
-            self._witness.lost(node, now, remaining=len(speakers.members or ()))
+            self._witness.tell_nobody()
 
     def _record(self, kind: Kind, impairment: Impairment, now: float) -> None:
         self._measured[kind] = (impairment, now + MEASUREMENT_LASTS_S)

@@ -199,6 +199,20 @@ def test_two_nodes_only_report_flapping_while_both_have_carrier():
 
 
 @both_installs
+@pytest.mark.parametrize("size", [3, 4])
+def test_repeated_partitions_of_one_node_are_no_other_nodes_flapping(size, recommended):
+    async def script(controls, _):
+        n1, *others = controls.nodes
+        for _ in range(4):
+            with controls.cluster.switch.cut([n1], others):
+                await asyncio.sleep(10)
+            await asyncio.sleep(3)
+        assert logged(controls, "node_impaired") == {"n1"}
+
+    simulate(script, size, recommended=recommended)
+
+
+@both_installs
 def test_one_outage_and_short_pauses_are_no_flapping(recommended):
     async def script(controls, owners):
         n1 = controls.node("n1")
