@@ -8,7 +8,7 @@ import ssl
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,7 +31,8 @@ HOST: Final = "shop.example.com"
 NAMESPACE: Final = "ingress-nginx"
 CONTROLLER: Final = "ingress-nginx-controller"
 DOWNLOAD_S: Final = 20
-REQUEST_EVERY_S: Final = 0.1
+REQUEST_PAUSE_S: Final = 0.1
+"""From a response to the next request. At a fixed rate, TLS handshakes would pile up in nginx on a busy host."""
 DOWNLOAD_EVERY_S: Final = 2.0
 TIMEOUT_S: Final = 10.0
 
@@ -111,21 +112,28 @@ class Shop:
             wait_for(partial(self._answers_steadily, ip), f"the shop at {ip}", retry=AssertionError)
         traffic = Traffic()
 
-        def repeat(attempts: list[Future[bool]], seconds: int, every_s: float, stopped: threading.Event) -> None:
-            while not stopped.is_set():
-                attempts.extend(pool.submit(self.fetch, ip, seconds) for ip in ips)
-                stopped.wait(every_s)
+        def keep_requesting(ip: str) -> None:
+            while not traffic.enough_requests.is_set():
+                request = pool.submit(self.fetch, ip)
+                traffic.requests.append(request)
+                wait([request])
+                traffic.enough_requests.wait(REQUEST_PAUSE_S)
+
+        def keep_downloading(ip: str) -> None:
+            while not traffic.enough_downloads.is_set():
+                traffic.downloads.append(pool.submit(self.fetch, ip, DOWNLOAD_S))
+                traffic.enough_downloads.wait(DOWNLOAD_EVERY_S)
 
         with ThreadPoolExecutor(500) as pool:
-            requesting = pool.submit(repeat, traffic.requests, 0, REQUEST_EVERY_S, traffic.enough_requests)
-            downloading = pool.submit(repeat, traffic.downloads, DOWNLOAD_S, DOWNLOAD_EVERY_S, traffic.enough_downloads)
+            clients = [pool.submit(keep_requesting, ip) for ip in ips]
+            clients += [pool.submit(keep_downloading, ip) for ip in ips]
             try:
                 yield traffic
             finally:
                 traffic.enough_requests.set()
                 traffic.enough_downloads.set()
-                requesting.result()
-                downloading.result()
+                for client in clients:
+                    client.result()
 
     def controller_pods(self) -> set[str]:
         """Return the names of ingress-nginx's Pods, also of terminating ones."""
