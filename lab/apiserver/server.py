@@ -151,14 +151,23 @@ def _url(listen: Listen) -> str:
 
 @contextlib.contextmanager
 def _program(directory: Path, command: Sequence[str], state: Path, lock: IO[bytes]) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program that dies with this process, even after SIGKILL, and that does not get the terminal's Ctrl-C."""
+    """Run a program that dies with this process, even after SIGKILL, and that does not get the terminal's Ctrl-C.
+
+    Linux's autogroups share the CPU among sessions. In the caller's session, busy tests could starve it until requests time out.
+    """
     name, *arguments = command
     with (state / "logs" / f"{name}.log").open("ab") as log:
         process = subprocess.Popen(
             ["setpriv", "--pdeathsig=KILL", directory / name, *arguments],
             env={**GO_ENV, **os.environ},
-            cwd=state, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[lock.fileno()], process_group=0, umask=0o077,
-        )  # fmt: skip
+            cwd=state,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            pass_fds=[lock.fileno()],
+            start_new_session=True,
+            umask=0o077,
+        )
     try:
         yield process
     finally:
