@@ -1,6 +1,6 @@
 """The protocol between the speaker (child.py) and the BFD process (__main__.py): JSON lines over stdin and stdout.
 
-`Sessions` lists all sessions that should exist; all others end. EOF ends all sessions, after an AdminDown to each peer.
+`Sessions` lists all sessions that should exist; all others end, after an AdminDown to their peers. EOF ends the process.
 The JSON key `say` holds the type of a message. A path is the pair of endpoints that one session watches.
 """
 

@@ -6,6 +6,9 @@ to BIRD's session with graceful restart it makes no difference, so that what bec
 
 from __future__ import annotations
 
+import asyncio
+import os
+import signal
 from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import ip_address
@@ -17,6 +20,7 @@ import pytest
 
 from lab.routers.model import Kind, Router
 from lab.routers.process import Daemon, started
+from lab.waiting import wait_for
 from speaker.bfd.hub import SINGLE_HOP_PORT
 from speaker.bgp.model import Family
 from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, deaf, speaker, watched, watching
@@ -144,3 +148,30 @@ async def test_routers_have_notice_withdrawal_and_cease_or_keep_the_routes_until
     await us.until(lambda: gone in routers.log(), "BIRD logs the withdrawal")
     assert said(routers.log(), gone, new) == [new, gone]
     assert f"keeps.ipv4 > removed [sole] {ONE}" not in routers.log()
+
+
+async def test_a_busy_frr_keeps_the_routes_although_bfd_ends(routers: Witnesses, tmp_path: Path) -> None:
+    bgpd = int((routers.frr.folder / "bgpd.pid").read_text())
+    # FRR replaces its BFD session when BGP first comes up. If that session was up, BGP flaps.
+    async with running(tmp_path / "run") as us:
+        us.want([FRR], {})
+        await us.until(lambda: "interface port" in routers.frr.query("show bfd peers"), "FRR's final BFD session")
+
+    async with running(tmp_path / "run") as us, watching(us) as watch:
+        watch.want([watched(FRR, detect_multiplier=30)])
+        await us.until(lambda: "Status: Up" in routers.frr.query("show bgp neighbors"), "bgpd knows that BFD is up")
+        us.want([FRR], {FRR.key: table(route(ONE))})
+        await us.until(lambda: ONE in routers.frr.routes(), "FRR has the route")
+
+        os.kill(bgpd, signal.SIGSTOP)
+        await us.supervisor.leave()
+        leaving = asyncio.create_task(watch.leave())
+        await asyncio.sleep(0.1)
+        bfd_meanwhile = routers.frr.bfd_sessions()
+        os.kill(bgpd, signal.SIGCONT)
+        # This blocks the event loop, so that a busy host cannot make the router's delay any longer.
+        wait_for(lambda: routers.frr.sessions() == {"near": False}, "the end of the BGP session")
+        await leaving
+    await us.until(lambda: "Status: Up" not in routers.frr.query("show bgp neighbors"), "bgpd knows that BFD has ended")
+    assert ONE in routers.frr.routes()
+    assert list(bfd_meanwhile.values()) == [True], "bgpd had both events waiting, and chance decides their order"

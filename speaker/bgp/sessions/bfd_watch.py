@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from itertools import chain
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -29,6 +30,9 @@ from speaker.bgp.sessions.health import REPORT_INTERVAL_S, ConnectResult
 from speaker.bgp.sessions.probe import Connect, connect_by_tcp
 from speaker.processes.child import Programs
 from telemetry.log_protocol import Logger
+
+ROUTER_NOTICES_S: Final = 0.3
+"""How long a busy router may need to notice that a BGP connection has closed."""
 
 
 class BgpSessions(Protocol):
@@ -73,8 +77,6 @@ class PathWatch:
         self._process = BfdProcess(log, self._on_notification, spawner)
         self.status = Status(sessions=(), refused={})
         """The latest status of the BFD process, which is polled every second."""
-        self.leave = self._process.leave
-        """Sends AdminDown to all routers, and stops the BFD process."""
 
     async def run(self) -> None:
         """Run the BFD process and the probes of failed paths until cancelled."""
@@ -83,6 +85,16 @@ class PathWatch:
             while True:
                 name, neighbor = await self._due_probes.get()
                 group.create_task(self._probe(name, neighbor), name=f"bfd: probe of {name.peer}")
+
+    async def leave(self) -> None:
+        """Send AdminDown to all routers, and stop the BFD process. Call this after the BGP sessions have ended.
+
+        FRR 8.4 drops the routes that it is to retain if it handles AdminDown before the end of the BGP connection.
+        """
+        peerings = chain.from_iterable(self._gate.peerings.values())
+        if any(peering.neighbor.graceful_restart_s for peering in peerings):
+            await asyncio.sleep(ROUTER_NOTICES_S)
+        await self._process.leave()
 
     async def _probe(self, name: PathName, neighbor: Neighbor) -> None:
         if await self._connect(neighbor, PROBE_INTERVAL_S) is ConnectResult.ACCEPTED:
