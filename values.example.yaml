@@ -4,7 +4,7 @@
 recommended:
   # Fast failover and traffic steering: docs/how-to/recommended-install.md. They need Kubernetes 1.30 and kube-proxy.
   # Fast failover needs at least three nodes. Speakers get NET_ADMIN, and may set Pods to not ready.
-  # WARNING: speakers send probes with a foreign source IP. Some hosting providers and switches block the port
+  # WARNING: speakers send test packets with a foreign source IP. Some hosting providers and switches block the port
   # that sent them. In such a network, set this to false.
   enabled: true
 

@@ -371,7 +371,7 @@ _ALL: Final = (
     Code(
         "LB045",
         "Conflict detection in progress",
-        "The pool has lb.metallb-py.io/ask-first, so IPs are probed before their first announcement.",
+        "The pool has lb.metallb-py.io/ask-first, so IPs are checked for conflicts before their first announcement.",
         "Wait a few seconds; the IP is announced unless another host uses it.",
         Symptom.UNANNOUNCED,
         ("ASKING_FIRST",),
@@ -543,7 +543,7 @@ _ALL: Final = (
     Code(
         "LB070",
         "No ARP or NDP reply",
-        "A speaker announces the IP, but another node's probe got no reply.",
+        "A speaker announces the IP, but another node's reachability test got no reply.",
         "Check that the L2Advertisement's interfaces are on the clients' VLAN. If so, a switch, hypervisor or provider may "
         "drop ARP or NDP.",
         Symptom.UNANNOUNCED,
@@ -604,8 +604,8 @@ _ALL: Final = (
     ),
     Code(
         "LB083",
-        "Fast failover's probes are blocked",
-        "A speaker whose probes of a live node go unanswered does not vote on a dead one.",
+        "Fast failover's pings are blocked",
+        "A speaker whose pings and TCP connections to a live node go unanswered does not vote on a dead one.",
         "A firewall is the likely cause. Allow ICMP echo or TCP port 10250 between all nodes.",
         Symptom.NONE,
     ),
@@ -753,7 +753,7 @@ _ALL: Final = (
     ),
     Code(
         "LB150",
-        "Two owners of a shared IP",
+        "Two nodes announce a shared IP",
         "Services share an IP, but their first IPs differ. They have separate elections beside a speaker of MetalLB or of an "
         "old release, and without memberlist or node health.",
         "Upgrade all speakers and leave memberlist and node health on, or make the Services share both of their IPs or none.",

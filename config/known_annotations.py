@@ -115,7 +115,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 ASK_FIRST,
                 "true",
-                "IP conflict detection: probe each IP before its first announcement. On a conflict, the Service gets another IP.",
+                "IP conflict detection: check each IP before its first announcement. On a conflict, the Service gets another IP.",
             ),
             Annotation(KEEP_AT_MOST, "1h", "Maximum IP retention for deleted Services; 0s disables it."),
             Annotation(

@@ -75,5 +75,5 @@ def conclude(facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, Prob
     changed_services = {announcement.service for announcement in changed}
     moved = changed_services & {probe.service for _, probe, _ in probed}
     probed = [(node, probe, result) for node, probe, result in probed if probe.service not in moved]
-    left_out = [*left_out, *(f"{service}: its IP moved during the probe" for service in sorted(moved))]
+    left_out = [*left_out, *(f"{service}: its IP moved during the test" for service in sorted(moved))]
     return Probed(evaluate(facts, probed, left_out), uncontested(probed), accepted(probed), connections(probed))

@@ -128,7 +128,7 @@ FLAGS: Final = (
     Flag(
         name="disable-node-health",
         default=False,
-        help="Elect nodes as MetalLB does: no health checks or data path probes, and IPs move when a speaker restarts.",
+        help="Elect nodes as MetalLB does: no health checks or forwarding checks, and IPs move when a speaker restarts.",
     ),
     Flag(
         name="disable-stand-in",

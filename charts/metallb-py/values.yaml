@@ -45,7 +45,7 @@ migration:
 rbac:
   # -- Create Roles and bindings.
   create: true
-  # -- Create the RBAC for `lbctl doctor`'s network probes.
+  # -- Create the RBAC for `lbctl doctor`'s reachability tests.
   asking: false
 
 crds:
@@ -115,7 +115,7 @@ speaker:
   bgp: true
   # -- Resources of the BGP container. Empty: small requests, and [the limits from MetalLB's values](../how-to/sizing.md#limits), if any.
   bgpResources: {}
-  # -- Run as root with `NET_RAW`, for layer 2 and data path probes. Turn off for BGP only, without root.
+  # -- Run as root with `NET_RAW`, for layer 2 and forwarding checks. Turn off for BGP only, without root.
   layer2: true
   # -- Repeat gratuitous ARP and NDP at this interval in seconds. With 0 they are sent only when an IP moves.
   gratuitousARPInterval: 0
@@ -143,7 +143,7 @@ speaker:
     # -- A peer answers ARP and NDP for a speaker that is being replaced. Turn it off if your switches drop such replies; IPs then move in a rollout.
     enabled: true
   steeringProbes:
-    # -- Traffic steering tests the network with one frame a minute from a foreign source IP. Without the probes it assumes that the network is fit.
+    # -- Traffic steering tests the network with one frame a minute from a foreign source IP. Without these steering tests it assumes that the network is fit.
     enabled: true
   returnPath:
     # -- Lowest of the 7 mark bits for replies through an L2Advertisement's gateway. With 0, the speaker chooses bits of the lowest byte.

@@ -294,7 +294,7 @@ def _proxy(explanation: Explanation, facts: Facts) -> Hop:
     text = "no connection through the IP was confirmed"
     nodes = announcers(key, facts).nodes
     if nodes and nodes <= node_health.forwarding(facts):
-        text += f"; the data path probes through {join_limited(sorted(nodes), 3)} pass"
+        text += f"; the forwarding checks through {join_limited(sorted(nodes), 3)} pass"
     return Hop(PROXY, State.NOT_TESTED, text, _probe(key))
 
 

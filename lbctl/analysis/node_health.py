@@ -47,9 +47,9 @@ def unverified(facts: Facts) -> Mapping[str, str]:
         tested = {path["network"] for path in own if path["state"] != DataPathState.UNTESTED}
         passing = {path["network"] for path in own if path["passes"]}
         if failing := sorted(tested - passing):
-            reasons[name] = f"data path probes for {', '.join(failing)} get no usable reply"
+            reasons[name] = f"forwarding checks for {', '.join(failing)} get no usable reply"
         elif not passing:
-            reasons[name] = "no Service suits data path probes yet" if own else "no other speaker reports data path probes"
+            reasons[name] = "no Service suits forwarding checks yet" if own else "no other speaker reports forwarding checks"
     return reasons
 
 

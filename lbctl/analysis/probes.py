@@ -122,7 +122,7 @@ def _distribute(wanted: Sequence[_Ranked], probers: Sequence[str], facts: Facts)
     left_out = []
     if unreachable:
         left_out.append(f"{len(unreachable)} IPs: no other node with a speaker is on their subnet")
-    left_out += [f"{count} more {what}: each node probes at most {MAX_TARGETS}" for what, count in excess.items() if count]
+    left_out += [f"{count} more {what}: each node tests at most {MAX_TARGETS}" for what, count in excess.items() if count]
     return probes, left_out
 
 
@@ -166,13 +166,13 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
     answered = {node for node, _, result in probed if _said(result) in {"accepted", "refused"}}
     for node, probe, result in probed:
         if "refusal" in result:
-            inconclusive[f"probe from node {node} failed: {result['refusal']}"] += 1
+            inconclusive[f"test from node {node} failed: {result['refusal']}"] += 1
         elif error := _connection(result).get("error"):
-            inconclusive[f"TCP probe from node {node} failed: {error}"] += 1
+            inconclusive[f"TCP test from node {node} failed: {error}"] += 1
             if _is_conclusive(facts, probe, result):
                 findings += _findings(facts, node, probe, result)
         elif bad_link := _silenced_by(facts, node, probe, result):
-            inconclusive[f"{probe.service}: a probe got no reply, but the link of node {bad_link} is unreliable"] += 1
+            inconclusive[f"{probe.service}: a test got no reply, but the link of node {bad_link} is unreliable"] += 1
         elif not _is_conclusive(facts, probe, result):
             inconclusive[f"who replied: the speaker on node {probe.owner} does not report its MAC addresses"] += 1
         else:
@@ -270,7 +270,7 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
     about = f"{probe.service}: {probe.address}"
     replies: Sequence[ProbeResult] = result["replies"]
     if not replies:
-        text = f"{about} is announced by node {owner}, but an ARP/NDP probe from node {node} got no reply"
+        text = f"{about} is announced by node {owner}, but an ARP/NDP request from node {node} got no reply"
         yield _no_carrier(facts, node, probe) or Finding("LB070", text, advisory=True)
         return
     expected = []
@@ -286,9 +286,9 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
         proxied = not expected and not reply.get("node") and _said(result) == "accepted"
         yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advisory=proxied)
     if _said(result) == "refused" and not unexpected:
-        yield Finding("LB072", f"{about} port {probe.port} refuses connections (probed from node {node})", port=probe.name)
+        yield Finding("LB072", f"{about} port {probe.port} refuses connections (tested from node {node})", port=probe.name)
     if _said(result) == "nothing" and not unexpected:
-        text = f"{about} port {probe.port} times out (probed from node {node})"
+        text = f"{about} port {probe.port} times out (tested from node {node})"
         yield _dropped(facts, probe, expected[0]["mac"]) or Finding("LB072", text, port=probe.name, advisory=True)
 
 

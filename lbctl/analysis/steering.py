@@ -94,7 +94,7 @@ def not_checked(facts: Facts) -> list[str]:
         reasons.append(f"no report from {join_limited(silent, NODES_SHOWN)}")
     nodes_by_doubt: dict[str, list[str]] = defaultdict(list)
     for node, report in _reports(facts).items():
-        untested = report.get("untested", "the speaker is too old to probe the network")
+        untested = report.get("untested", "the speaker is too old to test the network")
         doubt = untested or report.get("presumed", "")
         nodes_by_doubt[doubt].append(node)
     reasons += [f"{join_limited(nodes, NODES_SHOWN)}: {doubt}" for doubt, nodes in nodes_by_doubt.items() if doubt]

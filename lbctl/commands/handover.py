@@ -119,7 +119,7 @@ class _Transfer:
             status = await self._follow()
             return EXIT_OK if status == EXIT_OK else INTERRUPTED
         except KubeError as error:
-            raise CommandError(f"{error.message}; the handover may continue, so check both Services") from error
+            raise CommandError(f"{error.message}; the transfer may continue, so check both Services") from error
 
     async def _prepare_one_side(self, readable: dict[ServiceKey, objects.Service]) -> str:
         """Run the checks that need only one readable Service; return why the transfer must not start."""
@@ -143,13 +143,13 @@ class _Transfer:
         claims_to_have_taken = target.recorded.transfer_state == TransferState(TransferRole.TOOK, self.old)
         if claims_to_have_taken and target_asks:
             remove = _annotate_command(self.new, f"{TAKE_OVER_FROM}-")
-            return f"{self.new} has stale handover annotations that do not match its status. To start a new one, first run: {remove}"
+            return f"{self.new} has stale transfer annotations that do not match its status. To start a new one, first run: {remove}"
         gives_to_target = source.recorded.transfer_state == TransferState(TransferRole.GIVES, self.new)
         if gives_to_target and in_progress(source):
             return ""  # An earlier run has started this very handover.
         if in_progress(source) or in_progress(target):
             busy = self.old if in_progress(source) else self.new
-            return f"{busy} has another handover in progress; retry when it has finished"
+            return f"{busy} has another transfer in progress; retry when it has finished"
         if not self.ips:
             return NO_ADDRESS.format(self.old)
         return await self._preflight(old, new)
@@ -188,12 +188,12 @@ class _Transfer:
                     healthy_at = now()
                 elif now() - healthy_at >= CONFIRM_S:
                     await self._withdraw()
-                    return _report(f"the handover failed: {failure}. {state}")
+                    return _report(f"the transfer failed: {failure}. {state}")
                 if now() >= deadline:
                     return _report(
-                        f"timed out after {self.options.timeout:g} s; the handover may still complete, see `lbctl status`. {state}"
+                        f"timed out after {self.options.timeout:g} s; the transfer may still complete, see `lbctl status`. {state}"
                     )
-                update(step or "waiting for the controller, which runs one handover at a time")
+                update(step or "waiting for the controller, which runs one transfer at a time")
                 await asyncio.sleep(POLL_S)
 
     def _failure(self, old: objects.Service | None, new: objects.Service | None) -> str:
@@ -217,7 +217,7 @@ class _Transfer:
 
     def _command(self, key: ServiceKey) -> str:
         command = _annotate_command(key, "=".join(self._annotation(key)))
-        return f"no permission to patch {key}. The handover starts when its owner runs: {command}"
+        return f"no permission to patch {key}. The transfer starts when someone with that permission runs: {command}"
 
     async def _request(self, key: ServiceKey) -> bool:
         """Annotate one of the Services; return False if that is forbidden."""

@@ -33,7 +33,7 @@ async def connect(client: KubeClient, facts: Facts) -> tuple[Facts, Mapping[str,
     try:
         token = await client.token(facts.lb_namespace, PROBER.name, valid_s=TOKEN_LIFETIME_S)
     except KubeError as error:
-        return f"network probes were skipped: {token_error(error, facts.lb_namespace, PROBER)}"
+        return f"reachability tests were skipped: {token_error(error, facts.lb_namespace, PROBER)}"
     senders: dict[str, Sender] = {}
     for speaker in facts.daemons_of("speaker"):
         if speaker.ready and speaker.port and speaker.node:
@@ -60,14 +60,12 @@ async def probe(node: str, send: Sender, targets: Sequence[tuple[str, int]]) -> 
         answers = json.loads(response)["answers"]
         return [answer for _, answer in zip(targets, answers, strict=True)]  # Raises ValueError unless each has an answer.
     except NotFound:
-        return f"probe from node {node} failed: its speaker is too old to support probes"
+        return f"test from node {node} failed: its speaker is too old for reachability tests"
     except Forbidden:
-        return (
-            f"probe from node {node} failed: no permission to port-forward, or ServiceAccount {PROBER.name} may not POST /ask"
-        )
+        return f"test from node {node} failed: no permission to port-forward, or ServiceAccount {PROBER.name} may not POST /ask"
     except (*sockets.FAILURES, LookupError, TypeError) as error:
         message = getattr(error, "message", "") or str(error)
-        return f"probe from node {node} failed: {sanitize(message, MESSAGE_MAX)}"
+        return f"test from node {node} failed: {sanitize(message, MESSAGE_MAX)}"
 
 
 async def _send_by_port_forward(client: KubeClient, lb_namespace: str, speaker: Daemon, token: str, body: bytes) -> bytes:

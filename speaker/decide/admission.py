@@ -195,7 +195,7 @@ def _avoid_split_brain(ip: IPAddress, facts: Facts) -> Verdict | None:
     result = facts.split_brain_probe
     if result is ProbeState.FREE:
         return None
-    state = f"probing {ip} first"
+    state = f"checking {ip} for conflicts first"
     if isinstance(result, bytes):
         state = f"{result.hex(':')} answers for {ip}"
     return Verdict(Answer.AFTER_CHECK, Reason.WAITING_FOR_MEMBERS, f"{facts.unreached}; {state}")
@@ -206,7 +206,7 @@ def _avoid_conflict(ip: IPAddress, world: World, facts: Facts) -> Verdict | None
     if isinstance(result, bytes):
         return Verdict(Answer.NO, Reason.ADDRESS_TAKEN, f"{result.hex(':')} has {ip}, so no node announces it")
     if result is ProbeState.PENDING:
-        detail = f"{ip} is new: {world.me} is probing for IP conflicts"
+        detail = f"{ip} is new: {world.me} is checking for IP conflicts"
         return Verdict(Answer.AFTER_CHECK, Reason.ASKING_FIRST, detail)
     return None
 

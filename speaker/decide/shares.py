@@ -28,7 +28,7 @@ NO_RETURN_ROUTE: Final = (
     "it has no default route or its gateway does not answer; give it the route to the clients that the other nodes have"
 )
 NEEDS_HEALTH: Final = "it needs memberlist and node health on all speakers, and none of MetalLB's"
-NOT_PROVEN: Final = "no probe has shown that the network passes its frames; see lbctl doctor"
+NOT_PROVEN: Final = "no steering test has shown that the network passes its frames; see lbctl doctor"
 
 
 class Shares(msgspec.Struct, frozen=True):
@@ -87,7 +87,7 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
         return f"traffic steering is off or does not work on {announcer}; lbctl doctor says why"
     unproven = _evidence(world.cluster).get(announcer, Evidence()).unproven
     if any(covers(unproven, address, world.cluster.config) for address in service.addresses):
-        return f"no probe has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"
+        return f"no steering test has shown that the network lets {announcer} forward to other nodes; see lbctl doctor"
     return ""
 
 

@@ -90,7 +90,7 @@ class SteeringMetrics:
         )
         self.connections = Gauge(
             "metallb_speaker_steering_forwarded_connections",
-            "Open connections that this node forwards to previous owners of its IPs.",
+            "Open connections that this node forwards to the nodes that announced its IPs before.",
             registry=registry,
         )
         self.services = Gauge(

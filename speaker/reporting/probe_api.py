@@ -70,7 +70,7 @@ class ProbeApi:
         if isinstance(targets, str):
             return HTTPStatus.BAD_REQUEST, {"message": targets}
         if not self._rate_limit.take(asyncio.get_running_loop().time(), len(targets)):
-            text = f"rate limit exceeded ({policy.RATE_PER_S} probes per second, bursts of {policy.BURST}): retry later"
+            text = f"rate limit exceeded ({policy.RATE_PER_S} tests per second, bursts of {policy.BURST}): retry later"
             return HTTPStatus.TOO_MANY_REQUESTS, {"message": text}
         world = self._world()
         ports = self._ports()

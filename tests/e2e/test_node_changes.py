@@ -46,7 +46,7 @@ async def until_given_up(stage: Stage, node: str, addresses: Mapping[str, str], 
     async def gave_up() -> bool:
         status = next(one for one in await daemons.statuses(stage.paths) if one.get("node") == node and "gossip" in one)
         gossip, plan = status["gossip"], status["plan"]
-        probing = any("probing" in one["detail"] for one in plan["services"].values())
+        probing = any("conflicts" in one["detail"] for one in plan["services"].values())
         return cause in gossip["lost_address"] and len(gossip["members"]) == 1 and not probing and not plan["owned"]
 
     await until(gave_up, f"{node} to give its IPs up")

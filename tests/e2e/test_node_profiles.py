@@ -235,14 +235,14 @@ class Cluster:
             reports = [status["steering"] for status in self.statuses()]
             assert [report["problem"] or report["untested"] or report["presumed"] for report in reports] == [""] * 3
 
-        eventually(is_proven, "the steering probes to pass")
+        eventually(is_proven, "the steering tests to pass")
 
     def wait_for_data_path_probes(self):
         def pass_through_n1():
             paths = [path for status in self.statuses() for path in status["probes"]["paths"] if path["node"] == "n1"]
             assert any(path["passes"] and ip_network(path["network"]).version == 4 for path in paths), paths
 
-        eventually(pass_through_n1, "the data path probes to pass")
+        eventually(pass_through_n1, "the forwarding checks to pass")
 
     def wait_for_flows(self, flows):
         def all_work():

@@ -63,7 +63,7 @@ the {{ $container.name }}'s flag {{ $flag }}
   {{- $_ := set $on "memberlist (speaker.memberlist.enabled)" (has "METALLB_ML_LABELS" $env) }}
   {{- $_ := set $on "node health checks (speaker.nodeHealth.enabled)" (not (has "--disable-node-health" $args)) }}
   {{- $_ := set $on "stand-ins for restarting speakers (speaker.standIn.enabled)" (not (has "--disable-stand-in" $args)) }}
-  {{- $_ := set $on "steering probes (speaker.steeringProbes.enabled)" (not (has "--disable-steering-probes" $args)) }}
+  {{- $_ := set $on "steering tests (speaker.steeringProbes.enabled)" (not (has "--disable-steering-probes" $args)) }}
 {{- end }}
 {{- range $feature, $isOn := $on }}
   {{- if $isOn }}
@@ -97,7 +97,7 @@ of a kind that the installer may not read would fail the upgrade.
 {{- define "metallb-py.objectsTurnedOff" -}}
 {{- $names := dict
       "crds.keep" "keeping the CRDs and your pools through an uninstall"
-      "rbac.asking" "lbctl's network probes"
+      "rbac.asking" "lbctl's reachability tests"
       "prometheus.podMonitor.enabled" "the PodMonitors"
       "prometheus.serviceMonitor.enabled" "the ServiceMonitors"
       "prometheus.prometheusRule.enabled" "the alerts"

@@ -1,4 +1,4 @@
-# lbctl sends this token to a speaker to start a network probe. It only allows POST /ask.
+# lbctl sends this token to a speaker to start a reachability test. It only allows POST /ask.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: network-asker, namespace: metallb-system, labels: {app: metallb}}

@@ -72,11 +72,11 @@ def validate(
     except TextError as problem:
         return f"{problem.message}; {problem.remedy}"
     if address not in ports:
-        return f"{address} is not the IP of a Service that this speaker handles, so it is not probed"
+        return f"{address} is not the IP of a Service that this speaker handles, so it is not tested"
     if target.port and target.port not in ports[address]:
-        return f"no Service at {address} has TCP port {target.port}, so it is not probed"
+        return f"no Service at {address} has TCP port {target.port}, so it is not tested"
     if address in owned:
-        return f"this node announces {address} itself and cannot probe it: use another node"
+        return f"this node announces {address} itself and cannot test it: use another node"
     why_not = interfaces.unusable_reason if address.version == 4 else interfaces.unusable_reason_ipv6
     for link in links:
         for own in addresses.get(link.name, ()):

@@ -29,7 +29,7 @@ from speaker.decide.world import Cluster, Link, Service, TrafficPolicy, World
 from speaker.steering.bgp import segment
 
 NO_PROBE_PASSED: Final = (
-    "no probe has shown that the network passes forwarded frames to another node of the segment; see lbctl doctor"
+    "no steering test has shown that the network passes forwarded frames to another node of the segment; see lbctl doctor"
 )
 _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 _ELSEWHERE: Final = "it is on another segment"

@@ -154,7 +154,7 @@ class Neighbors:
             if not any(self._on_link(link, address.version, runner_up) for link in self.links(address)):
                 return (
                     f"{runner_up} would take {address} over, but has no IPv{address.version} address on its network "
-                    "and does not answer steering probes there"
+                    "and does not answer steering tests there"
                 )
         return ""
 

@@ -28,7 +28,7 @@ PROXY_POLL_S: Final = 2.0
 
 NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
 BYPASSED: Final = "packets for Services are translated or dropped before they reach nftables, as by an eBPF proxy"
-UNSEEN: Final = "no probe has shown yet that packets for Services reach nftables; that takes a Service, node health and a second node in the subnet"
+UNSEEN: Final = "no trace has shown yet that packets for Services reach nftables; that takes a Service, node health and a second node in the subnet"
 
 
 class SteeringKernel:

@@ -19,7 +19,7 @@ LINKS_SHOWN: Final = 4
 _PROBLEMS: Final = {
     LinkVerdict.FILTERED: "the network drops frames with a client's source IP on {}; allow any source IP on the node's switch port "
     f"or virtual NIC (IP source guard, port security, anti-spoofing), and UDP port {PORT} in a firewall between the nodes",
-    LinkVerdict.UNANSWERED: "no other speaker answers steering probes on {}; check that the nodes share that segment, "
+    LinkVerdict.UNANSWERED: "no other speaker answers steering tests on {}; check that the nodes share that segment, "
     f"and that port security, port isolation and the nodes' own filters let EtherType {ETHERTYPE:#x} and any source IP pass between them",
 }
 
@@ -74,7 +74,7 @@ def summarize(
         macs={key: _by_name(path.macs, names) for key, path in paths.items() if path.macs},
         evidence=Evidence(range_ids(unproven), range_ids(unnumbered), proven=_proven_subnets(targets, paths)),
         problem="; ".join(problems),
-        untested=f"no other speaker has confirmed a steering probe on {_named(untested)}" if untested else "",
+        untested=f"no other speaker has confirmed a steering test on {_named(untested)}" if untested else "",
         exact_macs={key: _by_name(path.exact_macs, names) for key, path in paths.items() if path.exact_macs},
         only_bgp_failed=bool(problem_links) and not layer2_failed,
     )

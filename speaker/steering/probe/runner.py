@@ -255,7 +255,7 @@ class Probes:
             self._paths[key].hurry()
         summary = summarize(self._targets, self._paths, self._names, awaited)
         unrouted = sorted(version for version, count in self._route_failures.items() if count >= UNRESOLVED_MAX)
-        untested_why = summary.untested if self._enabled else "steering probes are turned off"
+        untested_why = summary.untested if self._enabled else "steering tests are turned off"
         silent = {name for (name, _), path in self._paths.items() if path.silent}
         unplugged = targets.unplugged_subnets(self._world, silent).intersection(summary.evidence.proven)
         evidence = replace(summary.evidence, unrouted=tuple(unrouted), unplugged=tuple(sorted(unplugged)))

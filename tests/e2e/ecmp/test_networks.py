@@ -27,7 +27,7 @@ def test_a_source_ip_filter_is_no_worse(lab: Lab) -> None:
         site.annotate(site.annotated, on=False)
         with site.measure("annotation added behind a source IP filter") as losses:
             site.annotate(site.annotated, on=True)
-            site.wait_for_explanation("no probe has shown")
+            site.wait_for_explanation("no steering test has shown")
         losses.assert_on_is_no_worse()
 
         with site.measure("speaker restart behind a source IP filter") as losses:

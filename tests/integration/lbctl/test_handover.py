@@ -78,7 +78,7 @@ async def test_failed_transfer_is_reported_and_leaves_no_annotations(
         assert await lbctl(*arguments.split()) == 1, arguments
         assert expected in said(capsys), arguments
     assert await lbctl("svc/old", "svc/new", "--force") == 1, "the controller's rules still hold"
-    assert 'the handover failed: "default/new" requests 192.168.20.21' in said(capsys)
+    assert 'the transfer failed: "default/new" requests 192.168.20.21' in said(capsys)
     for name in ("old", "new", "plain"):
         assert not {HAND_OVER_TO, TAKE_OVER_FROM, HANDOVER} & set((await cluster.get(name)).metadata.annotations or {})
     assert ips(await cluster.get("old")) == "192.168.20.20"
@@ -94,7 +94,10 @@ async def test_owner_of_one_service_gets_instructions_for_the_other(
     )
     assert await lbctl("svc/old", "shop/web", "--as", "somebody") == 1
     request = "kubectl annotate --overwrite service web -n shop lb.metallb-py.io/take-over-from=default/old"
-    assert said(capsys) == f"no permission to patch shop/web. The handover starts when its owner runs: {request}"
+    assert (
+        said(capsys)
+        == f"no permission to patch shop/web. The transfer starts when someone with that permission runs: {request}"
+    )
     await cluster.client.patch(
         SERVICES, "web", {"metadata": {"annotations": {TAKE_OVER_FROM: "default/old"}}}, namespace="shop"
     )

@@ -57,7 +57,7 @@ def test_a_service_with_many_ports_leaves_room_for_the_others() -> None:
     many = a_service(ports=[{"name": f"p{port}", "port": port} for port in range(1, 101)])
     facts = a_cluster(many, announced("n1"), a_service("z", "192.0.2.11"), announced("n1", "z"))
     assert ("192.0.2.11", 80) in asked_for(facts)["n3"]
-    assert plan(facts, NODES).left_out == ("37 more ports: each node probes at most 32",)
+    assert plan(facts, NODES).left_out == ("37 more ports: each node tests at most 32",)
 
 
 def test_ok_excludes_bgp_only_services() -> None:
@@ -77,7 +77,7 @@ def test_probes_are_distributed_and_limited() -> None:
     many = [one for n in range(100) for one in (a_service(f"s{n}", f"192.0.2.{n}"), announced("n1", f"s{n}"))]
     found = plan(a_cluster(*many), NODES)
     assert {node: len(some) for node, some in found.probes.items()} == {"n2": MAX_TARGETS, "n3": MAX_TARGETS}
-    assert found.left_out == ("36 more IPs: each node probes at most 32",)
+    assert found.left_out == ("36 more IPs: each node tests at most 32",)
 
 
 def reply(mac: str, node: str | None = None) -> dict[str, Any]:
@@ -118,7 +118,7 @@ def test_owner_mac_falls_back_to_its_status() -> None:
 def test_rejected_probe_is_skipped() -> None:
     found = evaluate(a_cluster(), [("n2", ASKED, {"refusal": "it may not"})], ["12 others"])
     assert (found.findings, found.known) == ((), False)
-    assert found.left_out == ("12 others", "probe from node n2 failed: it may not")
+    assert found.left_out == ("12 others", "test from node n2 failed: it may not")
 
 
 SUBNET = ["192.0.2.0/24"]

@@ -41,8 +41,8 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
         ([OFF, OFF], "SKIP", ""),
         ([WORKS, SILENT], "UNKNOWN", "no report from n2"),
         ([SILENT, SILENT], "UNKNOWN", "no report from n1, n2"),
-        ([WORKS, UNTESTED], "UNKNOWN", "n2: steering probes are turned off"),
-        ([WORKS, PRESUMED], "UNKNOWN", "n2: no probe has arrived"),
+        ([WORKS, UNTESTED], "UNKNOWN", "n2: steering tests are turned off"),
+        ([WORKS, PRESUMED], "UNKNOWN", "n2: no trace has arrived"),
         ([WORKS, OFF], "WARN", "on n2: the speaker runs without --traffic-steering"),
         ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
     ],
@@ -54,8 +54,8 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
         WORKS: {},
         FAILS: {"problem": "no NET_ADMIN"},
         OFF: None,
-        PRESUMED: {"presumed": "no probe has arrived"},
-        UNTESTED: {"untested": "steering probes are turned off"},
+        PRESUMED: {"presumed": "no trace has arrived"},
+        UNTESTED: {"untested": "steering tests are turned off"},
     }
     statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).statuses
     (result,) = (
@@ -66,11 +66,11 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
 
 
 def test_explain_doubts_shares_while_no_packet_has_been_seen_to_reach_the_rules() -> None:
-    unproven = facts(n1={"presumed": "no probe has arrived"})
+    unproven = facts(n1={"presumed": "no trace has arrived"})
     assert list(steering.service_notes("default/web", [IP], ["n1"], unproven)) == []
     dividing = unproven.speakers["n1"] | {"direct_server_return": {"shares": {IP: {"n1": 0.5, "n2": 0.5}}}}
     notes = steering.service_notes("default/web", [IP], ["n1"], Facts().with_statuses([dividing], ()))
-    assert list(notes) == ["n1: no probe has arrived"]
+    assert list(notes) == ["n1: no trace has arrived"]
 
 
 @pytest.mark.parametrize(

@@ -31,9 +31,9 @@ def test_service_ip_is_probed_on_its_subnet() -> None:
 @pytest.mark.parametrize(
     ("address", "port", "sentence"),
     [
-        ("192.0.2.99", 80, "192.0.2.99 is not the IP of a Service that this speaker handles, so it is not probed"),
-        ("192.0.2.10", 22, "no Service at 192.0.2.10 has TCP port 22, so it is not probed"),
-        ("192.0.2.11", 80, "this node announces 192.0.2.11 itself and cannot probe it: use another node"),
+        ("192.0.2.99", 80, "192.0.2.99 is not the IP of a Service that this speaker handles, so it is not tested"),
+        ("192.0.2.10", 22, "no Service at 192.0.2.10 has TCP port 22, so it is not tested"),
+        ("192.0.2.11", 80, "this node announces 192.0.2.11 itself and cannot test it: use another node"),
         ("203.0.113.9", 80, "no interface of this node is in the same subnet as 203.0.113.9"),
         ("2001:db8::7", 80, "no interface of this node is in the same subnet as 2001:db8::7"),
         ("www.example.com", 80, "invalid IP 'www.example.com'"),
