@@ -195,7 +195,7 @@ def _with_predecessor(health: NodeHealth, last_report: HealthReport) -> NodeHeal
     if health.steers is not Steers.NO:
         steers = max(health.steers, last_report.steers)
     bgp = _bgp_restart(had_all_sessions=_had_all_sessions(last_report), opens_sessions=health.restart.opens_sessions)
-    restart = replace(health.restart, bgp=bgp, loads_rules=health.steers is Steers.LOADING)
+    restart = replace(health.restart, bgp=bgp)
     return replace(health, faults=tuple(faults), steers=steers, restart=restart)
 
 

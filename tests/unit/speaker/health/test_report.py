@@ -97,6 +97,16 @@ def test_the_reports_of_a_rollout_decode_to_its_steps():
         assert (health.restart, health.steers) == (restart, Steers.READY)
 
 
+@pytest.mark.parametrize("stand_ins", ["", "a", "ac"])
+@pytest.mark.parametrize("steers", Steers)
+def test_only_the_new_speaker_says_whether_it_loads_its_rules(stand_ins, steers):
+    """Two peers stand in if the first one's acceptance came too late."""
+    standing_in = HealthReport(stands_in_for=("b", HealthReport(steers=Steers.READY, stopping=Stopping.REPLACED)))
+    reports = dict.fromkeys(stand_ins, standing_in) | {"b": HealthReport(steers=steers)}
+    health = cluster_health(reports.keys(), reports)["b"]
+    assert health.restart.loads_rules == (steers is Steers.LOADING)
+
+
 @pytest.mark.parametrize(("recorded", "report"), RECORDED_BY_0_10)
 def test_a_restart_has_the_released_bytes(recorded, report):
     assert encode(report).hex() == recorded
