@@ -25,7 +25,6 @@ _TAG_OFFSET: Final = 42
 _MAC: Final = slice(46, 52)
 _PERIOD: Final = {4: 1, 6: 3}
 """With IPv6 every node can ask, so none depends on the requests of another."""
-_FRAMES_MAX: Final = 1024
 
 
 class Gateway:
@@ -48,7 +47,7 @@ class Gateway:
 
     async def refresh(self, path: ReturnPath, find_sender: Callable[[ReturnPath], IPAddress | None]) -> None:
         """Run a round, unless the user has set the gateway's MAC address."""
-        frames = {sign: list(sockets.waiting(listener, _FRAMES_MAX)) for sign, listener in self._sockets.items()}
+        frames = {sign: list(sockets.waiting(listener, sockets.FRAMES_PER_ROUND)) for sign, listener in self._sockets.items()}
         requests_of_others = frames.pop(Sign.CONFIRMED, ())
         reported_macs = [frame[_MAC] for frame in requests_of_others if len(frame) >= _MAC.stop]
         answered_macs = [reported for reported in reported_macs if any(reported)]  # The others are all zeros.

@@ -43,7 +43,8 @@ PACKET_TYPE = 0xFFFFF000 + 4  # SKF_AD_OFF + SKF_AD_PKTTYPE of linux/filter.h.
 INTERFACE = 0xFFFFF000 + 8  # SKF_AD_OFF + SKF_AD_IFINDEX.
 VLAN_TAG = 0xFFFFF000 + 44  # SKF_AD_OFF + SKF_AD_VLAN_TAG.
 VLAN_TAG_PRESENT = 0xFFFFF000 + 48  # SKF_AD_OFF + SKF_AD_VLAN_TAG_PRESENT.
-OTHER_HOST = 3  # PACKET_OTHERHOST of linux/if_packet.h.
+THIS_HOST = 0  # PACKET_HOST of linux/if_packet.h.
+OTHER_HOST = 3  # PACKET_OTHERHOST.
 OUTGOING = 4  # PACKET_OUTGOING.
 ETHERTYPE_OFFSET = 12
 OPCODE_OFFSET = 20
@@ -57,6 +58,8 @@ IPV6_DESTINATION_OFFSET = 38
 ICMP_TYPE_OFFSET = 54
 IPV6_TARGET_OFFSET = 62
 
+UNICAST = (LOAD_WORD, PACKET_TYPE, THIS_HOST)
+"""A check for matching(): the frame is addressed to the interface's own MAC address."""
 ACCEPT = 0xFFFF
 """How many octets of an accepted frame the kernel delivers: all of them."""
 DROP = 0

@@ -33,6 +33,8 @@ from metallb_py.kernel.packets.ndp import solicited_node
 
 FRAMES_PER_WAKE = 64
 """How many frames to read before yielding to the event loop: memberlist must not wait behind a flood."""
+FRAMES_PER_ROUND = 1024
+"""How many frames to read where a round of probes is judged by all that have arrived."""
 _MAX_FRAME = 2048
 # The socket module does not name these. They are from asm-generic/socket.h, linux/if_packet.h and linux/if_ether.h.
 _SO_ATTACH_FILTER: Final = 26

@@ -25,13 +25,11 @@ _TCP_OFFSET: Final = {4: 34, 6: 54}
 _DESTINATION_PORT_OFFSET: Final = 2
 _ACKNOWLEDGMENT_OFFSET: Final = 8
 """These two count from the start of the TCP header."""
-_UNICAST: Final = (bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST)
 _NEIGHBOR_REPLIES: Final = {
     4: [(bpf.LOAD_HALF, bpf.OPCODE_OFFSET, arp.REPLY)],
     6: [(bpf.LOAD_BYTE, bpf.NEXT_HEADER_OFFSET, ndp.ICMPV6), (bpf.LOAD_BYTE, bpf.ICMP_TYPE_OFFSET, ndp.ADVERTISEMENT)],
 }
 _NEIGHBOR_ETHERTYPE: Final = {4: arp.ETHERTYPE_ARP, 6: ndp.ETHERTYPE_IPV6}
-_FRAMES_MAX: Final = 1024
 _RECEIVED_BYTES: Final = 0
 _RECEIVED_PACKETS: Final = 1
 _SENT_BYTES: Final = 8
@@ -202,7 +200,7 @@ class _ProbeInterface:
 
     def _listen(self, ethertype: int, *fields: tuple[int, int, int]) -> socket.socket:
         """Open a socket for the unicast frames that have these values at these offsets."""
-        return sockets.listen(self._link.name, ethertype, bpf.matching(*fields, _UNICAST))
+        return sockets.listen(self._link.name, ethertype, bpf.matching(*fields, bpf.UNICAST))
 
     def connect(self, probe: Syn) -> None:
         # Each SYN has a new port, or conntrack would pin all to one endpoint. A listener that demands TTL 255 keeps this
@@ -222,7 +220,7 @@ class _ProbeInterface:
     def resolve(self, probe: Resolve) -> None:
         neighbors = self._open_neighbors()
         if not self._asked:
-            list(sockets.waiting(neighbors, _FRAMES_MAX))  # Old replies, to the kernel's own requests.
+            list(sockets.waiting(neighbors, sockets.FRAMES_PER_ROUND))  # Old replies, to the kernel's own requests.
         self._asked[probe.address.packed] = probe
         source = probe.group.source.packed
         target = probe.address.packed
@@ -239,7 +237,7 @@ class _ProbeInterface:
 
     def _read_tcp(self, tcp: socket.socket) -> None:
         port_offset = _TCP_OFFSET[self._version] + _DESTINATION_PORT_OFFSET
-        for frame in sockets.waiting(tcp, _FRAMES_MAX):
+        for frame in sockets.waiting(tcp, sockets.FRAMES_PER_ROUND):
             port = int.from_bytes(frame[port_offset : port_offset + 2])
             pending = self._pending.get(port)
             is_awaited = pending is not None and not pending.answered
@@ -272,7 +270,7 @@ class _ProbeInterface:
 
     def _read_neighbors(self, neighbors: socket.socket, replies: Replies) -> None:
         read = arp.read if self._version == 4 else ndp.read
-        for frame in sockets.waiting(neighbors, _FRAMES_MAX):
+        for frame in sockets.waiting(neighbors, sockets.FRAMES_PER_ROUND):
             match read(frame):
                 case arp.ArpReply(sender_ip=packed, sender_mac=mac) | ndp.Advertisement(target=packed, mac=mac):
                     asked = self._asked.get(packed)

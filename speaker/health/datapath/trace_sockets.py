@@ -23,8 +23,6 @@ from speaker.health.datapath.probes import Watched
 LINGER_S: Final = 0.05
 """How long the sockets stay open after a trace, for it to pass the hooks, and for the traces of other subnets."""
 REST_S: Final = PERIOD_S - 0.35
-_UNICAST: Final = (bpf.LOAD_WORD, bpf.PACKET_TYPE, socket.PACKET_HOST)
-_FRAMES_MAX: Final = 1024
 
 
 class _Sockets(NamedTuple):
@@ -39,7 +37,7 @@ class TraceWatch:
         self._link = link
         self._version = version
         self._loop = asyncio.get_running_loop()
-        self._program = bpf.restrict_to_link(bpf.matching(*trace.signature(version), _UNICAST), link.index)
+        self._program = bpf.restrict_to_link(bpf.matching(*trace.signature(version), bpf.UNICAST), link.index)
         self._senders: Collection[IPAddress] = ()
         self._seen = Watched(link, [], [])
         self._sockets: _Sockets | None = None
@@ -99,5 +97,5 @@ class TraceWatch:
             self._open()
 
     def _read(self, source: socket.socket) -> list[trace.Sighting]:
-        sightings = (trace.read(frame, self._version) for frame in sockets.waiting(source, _FRAMES_MAX))
+        sightings = (trace.read(frame, self._version) for frame in sockets.waiting(source, sockets.FRAMES_PER_ROUND))
         return [sighting for sighting in sightings if sighting is not None and sighting.source in self._senders]
