@@ -17,6 +17,7 @@ from speaker.decide.world import World
 from speaker.followers import Change, Follower
 from speaker.inputs.stores import internal_ips
 from speaker.layer2.host import bound_ips, networks, strict_arp
+from speaker.layer2.host.asymmetry import AsymmetricRoutes
 from speaker.layer2.ownership import Ownership
 from speaker.layer2.probe.prober import AddressProber
 from speaker.layer2.responder.ping import PingResponder
@@ -41,6 +42,7 @@ class Layer2Subsystem(Follower):
         stand_ins: Answers for a node whose speaker is being replaced; None without memberlist or node health.
         direct_return: Spreads an IP's connections over several nodes (direct server return).
         return_paths: Routes replies back through the VLAN that their requests came from.
+        asymmetric_routes: Finds the L2Advertisements whose replies leave by another interface.
         probe_api: Runs the network probes that lbctl requests.
     """
 
@@ -94,6 +96,7 @@ class Layer2Subsystem(Follower):
         self.stand_ins = self._new_stand_ins(membership)
         self.direct_return = DirectReturnSubsystem(context, api, self.proxy_gate)
         self.return_paths = ReturnPathSubsystem(context, api, membership, self.ownership)
+        self.asymmetric_routes = AsymmetricRoutes(lambda: api.observer.world, edges.kernel)
         self.probe_api = ProbeApi(
             api.stores.services,
             context.links,

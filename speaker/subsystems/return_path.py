@@ -3,30 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from config.gateway import LABEL
 from config.model import InterfaceName, IPAddress, ObjectRef, ServiceKey
-from metallb_py.kernel.timer import wait_until
 from speaker import optional
 from speaker.followers import Follower
-from speaker.layer2.host import asymmetry
 from speaker.layer2.ownership import Ownership
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context
 from speaker.subsystems.membership import MembershipSubsystem
 
-ASYMMETRY_FRESH_S: Final = 15.0
-"""For how long /status repeats the asymmetric routes that were found. A search may read the whole routing table."""
-ASYMMETRY_WAIT_S: Final = 1.0
-"""For how long /status waits for a search. lbctl waits 2 s at least, and a million routes take longer."""
-
 
 class ReturnPathSubsystem(Follower):
-    """Keep run() and search_on_request() running."""
+    """Keep run() running."""
 
     def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, ownership: Ownership) -> None:
         self._context = context
@@ -37,11 +28,6 @@ class ReturnPathSubsystem(Follower):
         self._wanted = asyncio.Event()
         self._settled = asyncio.Event()
         self._settled.set()
-        self._asymmetric: list[dict[str, object]] = []
-        self._searched_inputs: tuple[object, ...] = ()
-        self._searched_at = -math.inf
-        self._search_requested = asyncio.Event()
-        self._search_ended = asyncio.Event()
         if membership.memberlist is not None:
             # A node wins IPs as soon as it joins memberlist, so it must first be able to route their replies.
             membership.memberlist.prerequisites.append(self._settled)
@@ -107,32 +93,8 @@ class ReturnPathSubsystem(Follower):
         if self._part is not None or (not replaced and await self._may_have_old_rules()):
             await self._load().stop(replaced=replaced)
 
-    async def find_asymmetric_routes(self) -> None:
-        """Find the L2Advertisements that lack a gateway, for the next report(). The result of a long search is in a later one."""
-        self._search_ended.clear()
-        self._search_requested.set()
-        await wait_until(self._search_ended, asyncio.get_running_loop().time() + ASYMMETRY_WAIT_S)
-
-    async def search_on_request(self) -> None:
-        """Run one search at a time, until cancelled. Only /status shows the result, so nothing polls."""
-        while True:
-            await self._search_requested.wait()
-            await self._search()
-            self._search_requested.clear()
-            self._search_ended.set()
-
-    async def _search(self) -> None:
-        world = self._api.observer.world
-        inputs = (world.cluster.config, world.cluster.nodes.get(world.me), world.links)
-        now = asyncio.get_running_loop().time
-        if inputs == self._searched_inputs and now() < self._searched_at + ASYMMETRY_FRESH_S:
-            return
-        with suppress(OSError):
-            self._asymmetric = await asymmetry.find(world, self._context.edges.kernel)
-            self._searched_inputs = inputs
-            self._searched_at = now()
-
     def report(self) -> Mapping[str, Any]:
         """Return the state for /status."""
-        paths = {"paths": [], "problems": []} if self._part is None else self._part.report()
-        return {**paths, "asymmetric": self._asymmetric}
+        if self._part is None:
+            return {"paths": [], "problems": []}
+        return self._part.report()

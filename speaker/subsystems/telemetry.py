@@ -52,7 +52,7 @@ class TelemetrySubsystem:
         access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
 
         async def whole_status() -> Mapping[str, Any]:
-            await layer2.return_paths.find_asymmetric_routes()
+            await layer2.asymmetric_routes.refresh()
             routing = await context.edges.kernel.survey()
             return {**status(), "routing": routing, "not_ready": readiness.why_not()}
 

@@ -14,10 +14,10 @@ LAYOUT = Layout(nodes=1, recommended=False, web_on=(), ips=(IP,), second_network
 
 async def asymmetric_routes(controls: Controls):
     """Read them as /status does, with lbctl's patience."""
-    return_paths = speaker_on(controls.node("n1")).layer2.return_paths
+    speaker = speaker_on(controls.node("n1"))
     async with asyncio.timeout(UNREADY_TIMEOUT_S):
-        await return_paths.find_asymmetric_routes()
-    return return_paths.report()["asymmetric"]
+        await speaker.layer2.asymmetric_routes.refresh()
+    return speaker.report()["return_paths"]["asymmetric"]
 
 
 def test_the_first_request_has_the_result_of_a_short_search():

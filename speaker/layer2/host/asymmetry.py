@@ -2,15 +2,64 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import ip_network
+from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
 from metallb_py.kernel.netlink import gateways
 from metallb_py.kernel.netlink.model import Action
 from metallb_py.kernel.packets.ip import FOREIGN
+from metallb_py.kernel.timer import wait_until
 from speaker.decide.world import Link, World
 from speaker.layer2 import vlans
+
+FRESH_S: Final = 15.0
+"""For how long /status repeats the asymmetric routes that were found. A search may read the whole routing table."""
+WAIT_S: Final = 1.0
+"""For how long /status waits for a search. lbctl waits 2 s at least, and a million routes take longer."""
+
+
+class AsymmetricRoutes:
+    """Keep run() running. `latest` is the result of the last search. Only /status shows it, so nothing polls."""
+
+    def __init__(self, world: Callable[[], World], host: HostKernel) -> None:
+        self.latest: list[dict[str, object]] = []
+        self._world = world
+        self._host = host
+        self._searched_inputs: tuple[object, ...] = ()
+        self._searched_at = -math.inf
+        self._search_requested = asyncio.Event()
+        self._search_ended = asyncio.Event()
+
+    async def refresh(self) -> None:
+        """Ask for a search, and wait for up to WAIT_S. A longer one goes on, and updates `latest` when it ends."""
+        self._search_ended.clear()
+        self._search_requested.set()
+        await wait_until(self._search_ended, asyncio.get_running_loop().time() + WAIT_S)
+
+    async def run(self) -> None:
+        """Run one search at a time, until cancelled."""
+        while True:
+            await self._search_requested.wait()
+            await self._search()
+            self._search_requested.clear()
+            self._search_ended.set()
+
+    async def _search(self) -> None:
+        world = self._world()
+        inputs = (world.cluster.config, world.cluster.nodes.get(world.me), world.links)
+        now = asyncio.get_running_loop().time
+        if inputs == self._searched_inputs and now() < self._searched_at + FRESH_S:
+            return
+        with suppress(OSError):
+            self.latest = await find(world, self._host)
+            self._searched_inputs = inputs
+            self._searched_at = now()
 
 
 async def find(world: World, host: HostKernel) -> list[dict[str, object]]:
