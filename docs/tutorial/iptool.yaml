@@ -5,7 +5,7 @@ metadata:
   namespace: metallb-system
 spec:
   addresses:
-  - 192.168.20.20-192.168.20.255
+  - 192.168.20.20-192.168.20.39
   autoAssign: true
 ---
 apiVersion: metallb.io/v1beta1

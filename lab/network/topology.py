@@ -26,7 +26,7 @@ SWITCH: Final = "sw"
 ROUTERS: Final = ("r1", "r2")
 
 DEFAULT_NETWORK: Final = IPv4Network("192.168.20.0/24")
-"""The network of the tutorial, whose pool is 192.168.20.20-192.168.20.255."""
+"""The network of the tutorial, whose pool is 192.168.20.20-192.168.20.39."""
 
 DEFAULT_BIG_NETWORK: Final = IPv4Network("192.168.20.0/22")
 """The default when DEFAULT_NETWORK is too small for the nodes."""
