@@ -34,19 +34,21 @@ class _Finder:
         if new_name is None:
             return None
         module, *arguments = new_name.split()
-        new = import_module("importlib.util").find_spec(module)
+        find_spec = import_module("importlib.util").find_spec
+        new = find_spec(module)
         if new is None:
             return None
         is_package = new.submodule_search_locations is not None and not arguments
-        return ModuleSpec(name, _Alias(new, arguments), origin=new.origin, is_package=is_package)  # type: ignore[arg-type]
+        script = find_spec("metallb_py.old_names.with_arguments") if arguments else new
+        return ModuleSpec(name, _Alias(new, script), origin=new.origin, is_package=is_package)  # type: ignore[arg-type]
 
 
 class _Alias:
-    """The loader of an old name."""
+    """The loader of an old name: `import` gives the module `new`, and `python -m` runs `script`."""
 
-    def __init__(self, new: ModuleSpec, arguments: list[str]) -> None:
+    def __init__(self, new: ModuleSpec, script: ModuleSpec) -> None:
         self._new = new
-        self._arguments = arguments
+        self._script = script
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Leave the placeholder to Python."""
@@ -57,10 +59,7 @@ class _Alias:
 
     def get_code(self, name: str) -> CodeType:
         """For `python -m`."""
-        if self._arguments:
-            run = f"runpy.run_module({self._new.name!r}, run_name='__main__', alter_sys=True)"
-            return compile(f"import runpy, sys; sys.argv[1:1] = {self._arguments!r}; {run}", name, "exec")
-        code: CodeType = self._new.loader.get_code(self._new.name)  # type: ignore[union-attr]
+        code: CodeType = self._script.loader.get_code(self._script.name)  # type: ignore[union-attr]
         return code
 
 
