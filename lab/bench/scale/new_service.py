@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address
 from typing import Final
@@ -82,20 +82,19 @@ async def run(options: argparse.Namespace) -> None:
         hosts = [host.name for host in lab.topology.nodes]
         for number, install in enumerate(installs, FIRST_REAL):
             await Crowd(lab, lab.topology.netns(hosts[number]), number, nodes, install.kind).start()
-        speakers = {}
-        for number, install in enumerate(installs, FIRST_REAL):
-            address = str(address_of(number))
-            speakers[str(install)] = Speaker(lab, install.kind, hosts[number], name_of(number), address, install.folder)
         meter = Meter(lab)
         async with asyncio.TaskGroup() as starting:
-            for name, speaker in speakers.items():
-                starting.create_task(meter.start(name, speaker))
+            for number, install in enumerate(installs, FIRST_REAL):
+                address = str(address_of(number))
+                speaker = Speaker(lab, install.kind, hosts[number], name_of(number), address, install.folder)
+                starting.create_task(meter.start(str(install), speaker))
         for size in sorted(options.services):
             for install in installs:
-                if install.kind == METALLB and size > METALLB_SERVICES_MAX and speakers.pop(str(install), None):
+                is_too_many = install.kind == METALLB and size > METALLB_SERVICES_MAX
+                if is_too_many and str(install) in meter.speakers:
                     meter.drop(str(install))
             await for_each(range(services.created, size), lambda _: services.add())
-            columns = await _columns(lab, meter, speakers, services)
+            columns = await _columns(lab, meter, services)
             print(table.by_column(f"{size} Services, of which each speaker announces 1/{len(installs)}", columns), flush=True)
         meter.end()
 
@@ -110,19 +109,17 @@ async def _writes_have_ended(lab: LargeSite) -> bool:
     return await resource_version() == before
 
 
-async def _columns(
-    lab: LargeSite, meter: Meter, speakers: Mapping[str, Speaker], services: Services
-) -> dict[str, dict[str, object]]:
+async def _columns(lab: LargeSite, meter: Meter, services: Services) -> dict[str, dict[str, object]]:
     """Measure the speakers, once they have caught up."""
     for column in meter.columns.values():
         column.clear()
     await until(partial(_writes_have_ended, lab), "the speakers' status objects and Events", timeout_s=900)
-    for speaker in speakers.values():
+    for speaker in meter.speakers.values():
         speaker.new_lines()
     await meter.idle(IDLE_S)
     await meter.events("a new Service", partial(services.add, PAUSE_S), ROUNDS * len(services.winners))
     columns = {}
-    for name, speaker in speakers.items():
+    for name, speaker in meter.speakers.items():
         # On a busy host the stubs answer late, and the reaction to that would count as well.
         suspicions = sum(line.get("msg") == "member_suspected" for line in speaker.new_lines())
         columns[name] = meter.columns[name] | {"false suspicions, which spoil the result": suspicions}

@@ -11,17 +11,17 @@ from lab.bench.support.processes import anonymous_mib, status_mib
 
 
 class Meter:
-    """Keeps a column of results for each product."""
+    """Keeps a column of results for each product. `speakers` are those that it has started and not dropped."""
 
     def __init__(self, lab: LargeSite) -> None:
         self.columns: dict[str, dict[str, object]] = {}
+        self.speakers: dict[str, Speaker] = {}
         self._lab = lab
-        self._speakers: dict[str, Speaker] = {}
         self._idle: dict[str, float] = {}
 
     async def start(self, product: str, speaker: Speaker) -> None:
         """Start a speaker, and record what that costs until it is quiet."""
-        self._speakers[product], before = speaker, self._lab.ports()[speaker.host][0]
+        self.speakers[product], before = speaker, self._lab.ports()[speaker.host][0]
         speaker.start()
         await speaker.until_ready()
         await asyncio.sleep(4)
@@ -43,11 +43,11 @@ class Meter:
     async def events(self, what: str, event: Callable[[], Awaitable[None]], count: int = 1, also: str = "") -> None:
         """Record the CPU time per event, and possibly `also` the log or the download."""
         cpu, ports, began = self._cpu_s(), self._lab.ports(), time.monotonic()
-        logs = {product: one.log.stat().st_size for product, one in self._speakers.items()}
+        logs = {product: one.log.stat().st_size for product, one in self.speakers.items()}
         for _ in range(count):
             await event()
         await self._until_quiet()
-        for product, one in self._speakers.items():
+        for product, one in self.speakers.items():
             column, idle_s = self.columns[product], self._idle[product] * (time.monotonic() - began)
             column[f"{what}: CPU, ms"] = 1000 * (one.cpu_s() - cpu[product] - idle_s) / count
             if also == "log":
@@ -57,11 +57,11 @@ class Meter:
 
     def drop(self, product: str) -> None:
         """Stop a speaker, and measure it no more."""
-        self._speakers.pop(product).kill()
+        self.speakers.pop(product).kill()
 
     def end(self) -> None:
         """Record the memory, and stop the speakers."""
-        for product, one in self._speakers.items():
+        for product, one in self.speakers.items():
             self.columns[product] |= {
                 "end: peak RSS, MiB": status_mib(one.pid, "VmHWM"),
                 "end: anonymous RSS, MiB": anonymous_mib(one.pid),
@@ -69,7 +69,7 @@ class Meter:
             one.kill()
 
     def _cpu_s(self) -> dict[str, float]:
-        return {product: one.cpu_s() for product, one in self._speakers.items()}
+        return {product: one.cpu_s() for product, one in self.speakers.items()}
 
     async def _until_quiet(self) -> None:
         async with asyncio.timeout(600):
