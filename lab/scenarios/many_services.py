@@ -7,17 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
 
 from lab.harness.site import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
+from lab.observation import process_stats
 from lab.observation.timeline import TimelineEvent
 from lab.waiting import until
 from metallb_py.kube.errors import KubeError
@@ -35,7 +34,6 @@ APPEAR_S: Final = 300.0
 ANNOUNCED_S: Final = 6.0
 """After this time the last rounds of announcements are over."""
 IDLE_S: Final = 20.0
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
 class ManyServices(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,21 +136,14 @@ async def _once(stage: Stage, index: int, writes: _Writes) -> ManyServices:
         writes=written,
         idle_cpu=round(max(b - a for a, b in zip(after, idle, strict=True)) / (ended - at), 5),
         idle_writes=writes.count - written,
-        rss_mib=round(max(map(_rss_mib, speakers)), 1),
+        rss_mib=round(max(map(process_stats.rss_mib, speakers)), 1),
         began=began,
         ended=ended,
     )
 
 
 def _cpu_s(processes: list[int]) -> list[float]:
-    """Return the user and system time of processes since their start."""
-    fields = (Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split() for pid in processes)
-    return [(int(one[11]) + int(one[12])) / _TICKS for one in fields]
-
-
-def _rss_mib(process: int) -> float:
-    lines = Path(f"/proc/{process}/status").read_text(encoding="ascii").splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("VmRSS:")) / 1024
+    return [process_stats.cpu_s(pid) for pid in processes]
 
 
 async def for_each(some: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:

@@ -15,8 +15,9 @@ from contextlib import ExitStack
 from typing import Any, Final
 
 from lab.bench.support import table, wire
-from lab.bench.support.processes import CpuMeter, busy_loops
+from lab.bench.support.processes import busy_loops
 from lab.bench.support.table import Report
+from lab.observation.process_stats import CpuMeter
 from lab.waiting import wait_for
 
 _READY_S: Final = 30.0

@@ -21,7 +21,6 @@ from structlog.testing import capture_logs
 from lab.bench.support import arguments, processes
 from lab.bench.support.documents import endpoint_slice
 from lab.bench.support.labs import fresh_lab
-from lab.bench.support.processes import CpuMeter
 from lab.bench.support.table import Report, spread
 from lab.cluster import downloads
 from lab.harness import events
@@ -30,6 +29,8 @@ from lab.harness.stage import NAMESPACE, Stage
 from lab.network import netns, topology
 from lab.network.setns import inside
 from lab.network.topology import Topology
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS, Fabric, configurations
 from lab.routers.fabric import running as running_routers
 from lab.routers.model import Bfd, Kind
@@ -192,7 +193,7 @@ async def _restart(fabric: BgpStage, bird: Daemon) -> float:
     await asyncio.to_thread(events.stop_speaker, stage, node.name)
     pid = stage.speakers()[node.name]
     await _until(lambda: _count(bird, node.name) == CROWD, f"{CROWD} routes from {node.name}")
-    took = processes.age_s(pid)
+    took = process_stats.age_s(pid)
     await asyncio.sleep(REST_S)
     return took
 
@@ -207,7 +208,7 @@ async def _cost(report: Report, stage: Stage) -> None:
     percents = meter.percents()
     each = ", ".join(f"{_name(child)} {percent:.2f}" for child, percent in zip(children, percents, strict=True))
     report.add("idle CPU of ExaBGP and BFD, 4 peers, 300 ms x 3", f"{sum(percents):.2f} % of a core ({each})", "<= 1 %")
-    own, all_ = processes.rss_mib(speaker), sum(map(processes.rss_mib, (speaker, *children)))
+    own, all_ = process_stats.rss_mib(speaker), sum(map(process_stats.rss_mib, (speaker, *children)))
     figure = f"{all_:.0f} MiB, of which the speaker {own:.0f}"
     report.add(f"RSS of speaker, ExaBGP and BFD, 4 peers, {CROWD} routes", figure, "<= 190, <= 115 MiB")
 

@@ -23,10 +23,11 @@ from controller.decide.plan import Change, Planner
 from controller.decide.world import Service
 from lab.bench.support import processes
 from lab.bench.support.controllers import POOL, Lab, lab
-from lab.bench.support.processes import CpuMeter
 from lab.bench.support.table import Report, spread
 from lab.bench.support.watches import STATES, following
 from lab.cluster import downloads
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.scenarios.many_services import for_each
 from lab.waiting import until
 from metallb_py.kube.resources import EVENTS, IP_ADDRESS_POOLS, LEASES, SERVICES, Resource
@@ -67,7 +68,7 @@ async def until_ready(lab: Lab) -> None:
 
 
 def _cpu_s(pid: int) -> float:
-    return sum(map(processes.cpu_s, processes.family(pid)))
+    return sum(map(process_stats.cpu_s, processes.family(pid)))
 
 
 async def burst(report: Report, lab: Lab, count: int) -> None:
@@ -96,7 +97,7 @@ async def burst(report: Report, lab: Lab, count: int) -> None:
         add("controller CPU until the last Event", f"{_cpu_s(controller.pid) - cpu_s:.2f} s", cpu)
         add("API server CPU until the last address", f"{server_used_s:.2f} s")
         add("share of the API server and of the controller", f"{server_used_s / all_s:.0%}, {used_s / all_s:.0%}")
-        add("controller memory", f"{processes.rss_mib(controller.pid):.0f} MiB", memory)
+        add("controller memory", f"{process_stats.rss_mib(controller.pid):.0f} MiB", memory)
         add("status writes per Service", f"{writes / count:.3f}", "1")
         events, _ = await lab.client.list(EVENTS, namespace="default")
         add("Events per Service", f"{len(events) / count:.3f}", "1")
@@ -133,7 +134,7 @@ async def restart(report: Report, lab: Lab, count: int) -> None:
             expected = 2  # The new Service and its pool's counters.
             others = written.count("Service", "IPAddressPool", "ConfigurationState") - expected
             report.add(f"{title}: other writes after it", str(others), "0")
-            report.add(f"{title}: memory after a restart", f"{processes.rss_mib(controller.pid):.0f} MiB")
+            report.add(f"{title}: memory after a restart", f"{process_stats.rss_mib(controller.pid):.0f} MiB")
 
 
 def a_pool(name: str, ranges: list[str]) -> Pool:

@@ -26,8 +26,9 @@ from contextlib import ExitStack
 from typing import Final
 
 from lab.bench.support import cables, processes
-from lab.bench.support.processes import CpuMeter, busy_loops, rss_mib
+from lab.bench.support.processes import busy_loops
 from lab.bench.support.table import Report, spread
+from lab.observation.process_stats import CpuMeter, rss_mib
 from lab.paths import REPO_ROOT
 from lab.waiting import until
 from memberlist import Agent, Keyring, MemberEvent, Suspected, configured, metallb_key, packet, wire

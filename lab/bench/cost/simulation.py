@@ -12,8 +12,9 @@ import subprocess
 import sys
 import time
 
-from lab.bench.support import arguments, processes
+from lab.bench.support import arguments
 from lab.bench.support.table import Report
+from lab.observation import process_stats
 from lab.paths import REPO_ROOT
 
 HOUR_S = 3600
@@ -41,5 +42,5 @@ def run(options: argparse.Namespace) -> None:
     summary = done.stdout.splitlines()[-1]
     if not summary.startswith("stories: "):
         sys.exit("the search did not finish")
-    cpu_s = processes.ended_children_cpu_s(os.getpid())
+    cpu_s = process_stats.ended_children_cpu_s(os.getpid())
     report.add(summary, f"{stories * HOUR_S / took_s:.0f} an hour; {stories * HOUR_S / cpu_s:.0f} per hour of CPU time")

@@ -16,7 +16,6 @@ from typing import Final
 from lab.bench.support import arguments, processes, transfers
 from lab.bench.support.labs import fresh_cluster
 from lab.bench.support.load import add_services
-from lab.bench.support.processes import CpuMeter
 from lab.bench.support.table import Report, Row
 from lab.clients.kubectl import CommandError
 from lab.cluster import downloads
@@ -25,6 +24,8 @@ from lab.harness import events
 from lab.harness.site import apply_manifests
 from lab.network.setns import inside
 from lab.network.topology import CLIENT
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.waiting import wait_for
 
 DOWNLOAD: Final = downloads.for_cluster
@@ -72,7 +73,7 @@ def measure(cluster: Cluster, ip: str) -> dict[str, float]:
     time.sleep(IDLE_S)
     found = {
         "idle CPU, ms/s": 10 * statistics.mean(meter.percents()),
-        "memory, MiB": statistics.mean(sum(map(processes.rss_mib, processes.family(pid))) for pid in pids),
+        "memory, MiB": statistics.mean(sum(map(process_stats.rss_mib, processes.family(pid))) for pid in pids),
     }
     return rates(cluster, ip) | found
 

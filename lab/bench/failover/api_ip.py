@@ -25,11 +25,11 @@ from typing import Final
 
 from lab.api_ip.control_planes import ControlPlanes
 from lab.api_ip.segment import Segment, built
-from lab.bench.support import processes
-from lab.bench.support.processes import CpuMeter
 from lab.bench.support.table import Report, Samples
 from lab.cluster import downloads
 from lab.cluster.control_plane import ETCD_URL
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.waiting import wait_for
 
 DOWNLOAD: Final = downloads.for_api_server
@@ -153,7 +153,7 @@ def idle(lan: Segment, seconds: float) -> None:
     meter = CpuMeter(pids)
     time.sleep(seconds)
     for node, pid, percent in zip(lan.nodes, pids, meter.percents(), strict=True):
-        cost = f"{processes.rss_mib(pid):.1f} MiB, {percent:.2f} % of a core"
+        cost = f"{process_stats.rss_mib(pid):.1f} MiB, {percent:.2f} % of a core"
         role = "holder" if node in lan.holders() else "standby"
         report.add(role, f"{cost}, {len(lan.events(node, 'ip_claimed')) - claims[node]} claims in {seconds:g} s")
 

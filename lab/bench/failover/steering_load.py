@@ -13,7 +13,7 @@ from statistics import median
 from typing import Final
 
 from config.model import InterfaceName, NodeName
-from lab.bench.support import arguments, processes, wire
+from lab.bench.support import arguments, wire
 from lab.bench.support.labs import fresh_cluster
 from lab.bench.support.load import add_connections, add_services, delete_connections
 from lab.bench.support.table import Report, Row
@@ -22,6 +22,7 @@ from lab.cluster import downloads
 from lab.harness.client import clean_for_s
 from lab.harness.testbed import DIRECT, RATE
 from lab.network.setns import inside
+from lab.observation import process_stats
 from lab.waiting import wait_for
 from metallb_py.kernel.netfilter import ruleset
 from speaker.decide.shares import Shares
@@ -48,7 +49,7 @@ def power_cut(bed: Testbed, connections: int = 0) -> tuple[float, float]:
             wait_for(lambda: clean_for_s(traffic, cut_at) >= 5, "the failover")
             failed = bed.client.failed(TARGET, cut_at)
             speakers = cluster.speakers()
-            peak_mib = max(processes.status_mib(speakers[node], "VmHWM") for node in survivors)
+            peak_mib = max(process_stats.status_mib(speakers[node], "VmHWM") for node in survivors)
     for node in survivors if connections else ():
         delete_connections(cluster, node)
     return failed[-1].start - failed[0].start + 1 / RATE, peak_mib
@@ -74,7 +75,7 @@ def update_rules(services: int) -> Row:
         return rules
 
     def cpu_s() -> float:
-        return time.process_time() + processes.ended_children_cpu_s(os.getpid())
+        return time.process_time() + process_stats.ended_children_cpu_s(os.getpid())
 
     with wire.namespace() as namespace, inside(namespace):
         empty = ruleset.Outline()

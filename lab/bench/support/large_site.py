@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 
 import yaml
 
-from lab.bench.support import documents, processes, products
+from lab.bench.support import documents, products
 from lab.bench.support.api_server import api_server
 from lab.bench.support.documents import MANIFESTS, Document
 from lab.bench.support.installs import METALLB
@@ -34,6 +34,7 @@ from lab.clients.kubectl import custom_resource
 from lab.network import namespaces, netns, topology
 from lab.network.setns import inside
 from lab.network.topology import API_PORT, CONTROL_PLANE, SWITCH, Machine
+from lab.observation import process_stats
 from lab.waiting import until
 from metallb_py.kube.client import PatchKind
 from metallb_py.kube.errors import KubeError
@@ -250,7 +251,7 @@ class Speaker:
 
     def cpu_s(self) -> float:
         """Return its CPU time, with that of the children that have ended."""
-        return processes.cpu_s(self.pid) + processes.ended_children_cpu_s(self.pid)
+        return process_stats.cpu_s(self.pid) + process_stats.ended_children_cpu_s(self.pid)
 
     def new_lines(self) -> Iterator[Document]:
         """Return what it has logged since the last call."""

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from lab.bench.support.large_site import LargeSite, Speaker
-from lab.bench.support.processes import anonymous_mib, status_mib
+from lab.observation.process_stats import anonymous_mib, status_mib
 
 
 class Meter:

@@ -17,12 +17,13 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from lab.bench.cost.versus_metallb.parts import WRITTEN, Run
-from lab.bench.support import documents, processes, products, table
+from lab.bench.support import documents, products, table
 from lab.bench.support.labs import fresh_lab
-from lab.bench.support.processes import CpuMeter
 from lab.bench.support.watches import following
 from lab.harness.site import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.scenarios import many_services
 from lab.waiting import until
 from metallb_py.kube.resources import ENDPOINT_SLICES, SERVICE_L2_STATUSES, SERVICES
@@ -77,7 +78,7 @@ async def measure(run: Run) -> None:
                 await asyncio.sleep(began + 60 * (index + 1) / options.changes - time.monotonic())
         found["busy_changes"] = 60 * options.changes / (time.monotonic() - began)
         found["busy_percent"] = max(meter.percents())
-        found["busy_mib"] = max(map(processes.pss_mib, speakers))
+        found["busy_mib"] = max(map(process_stats.pss_mib, speakers))
         print(f"minute {minute + 1}: {found['busy_percent']:.1f} % of a core, {found['busy_mib']:.0f} MiB", file=sys.stderr)
 
 
@@ -113,6 +114,7 @@ async def look_for_leaks(services: int, rounds: int) -> None:
                 if done:
                     await _round(stage, range((done - 1) * services, done * services))
                 usage = [
-                    f"{processes.anonymous_mib(pid):.1f} MiB, {processes.descriptors(pid)} descriptors" for pid in pids.values()
+                    f"{process_stats.anonymous_mib(pid):.1f} MiB, {process_stats.descriptors(pid)} descriptors"
+                    for pid in pids.values()
                 ]
                 print(table.line(str(done), *usage), flush=True)

@@ -16,14 +16,15 @@ from pathlib import Path
 from statistics import mean, median
 from typing import Any, Final, NamedTuple
 
-from lab.bench.support import arp, processes
-from lab.bench.support.processes import CpuMeter
+from lab.bench.support import arp
 from lab.bench.support.watches import STATES, Addresses, Writes, following
 from lab.clients import arping
 from lab.harness import events
 from lab.harness.bgp_stage import peered
 from lab.harness.stage import Stage
 from lab.network.topology import CLIENT
+from lab.observation import process_stats
+from lab.observation.process_stats import CpuMeter
 from lab.scenarios import bgp, first_service, many_services, node_death
 from lab.waiting import until
 from metallb_py.kube.resources import EVENTS, IP_ADDRESS_POOLS, SERVICE_L2_STATUSES, SERVICES, Resource
@@ -83,7 +84,7 @@ def _controller(stage: Stage) -> int:
 
 
 def _memory(stage: Stage) -> float:
-    return median(map(processes.pss_mib, stage.speakers().values()))
+    return median(map(process_stats.pss_mib, stage.speakers().values()))
 
 
 # The parts. Each leaves the cluster usable for the next, and `many` leaves its Services.
@@ -115,20 +116,20 @@ async def many(run: Run) -> None:
     stage, address, options, found = run
     async with following(stage.kube, WRITTEN) as (addresses, written):
         controller = _controller(stage)
-        before = processes.cpu_s(controller)
+        before = process_stats.cpu_s(controller)
         await many_services.add_pool(stage)
         one = await many_services.appear(stage)
         names = [name for name in addresses.seen if name.startswith("many-")]
         found["assigned_s"] = max(addresses.got[name] for name in names) - max(addresses.seen[name] for name in names)
         found["assigned_total_s"] = max(addresses.got[name] for name in names) - min(addresses.seen[name] for name in names)
         found["writes"] = written.count(*written.at)
-        found["controller_cpu_s"] = processes.cpu_s(controller) - before
+        found["controller_cpu_s"] = process_stats.cpu_s(controller) - before
         found["speakers_cpu_s"] = one.cpu_s
         speakers = stage.speakers().values()
         meter = CpuMeter(speakers)
         await asyncio.sleep(options.seconds)
         found["rest_percent"] = mean(meter.percents())
-        found["rest_mib"] = mean(map(processes.rss_mib, speakers))
+        found["rest_mib"] = mean(map(process_stats.rss_mib, speakers))
         found["memory_1000_mib"] = _memory(stage)
         await _arp(stage, address, found)
         await _restart(stage, addresses, written, found)
@@ -140,7 +141,7 @@ async def _arp(stage: Stage, address: str, found: Figures) -> None:
     target = [IPv4Address(address)]
     with arp.open_socket(stage.topology.netns(stage.topology.client.name), "eth0") as client:
         found["arp_us"] = 1000 * median(took for _ in range(ROUNDS) for took in arp.latencies(client, target))
-        _, found["arp_per_s"], found["arp_cpu_us"] = arp.flood(client, target * 200, lambda: processes.cpu_s(speaker))
+        _, found["arp_per_s"], found["arp_cpu_us"] = arp.flood(client, target * 200, lambda: process_stats.cpu_s(speaker))
 
 
 async def _restart(stage: Stage, addresses: Addresses, written: Writes, found: Figures) -> None:
@@ -152,7 +153,7 @@ async def _restart(stage: Stage, addresses: Addresses, written: Writes, found: F
     began = time.perf_counter()
     await stage.create_service(name)
     await addresses.until(lambda: name in addresses.got)
-    found["restart_s"] = processes.age_s(_controller(stage)) - (time.perf_counter() - addresses.got[name])
+    found["restart_s"] = process_stats.age_s(_controller(stage)) - (time.perf_counter() - addresses.got[name])
     await written.until_quiet()
     found["restart_writes"] = written.count(*written.at, since=began)
 
@@ -172,7 +173,7 @@ async def routed(run: Run) -> None:
 
         restart = asyncio.create_task(_restart_speakers(stage), name="restart")
         await until(back, "a session of every speaker again", timeout_s=LIMIT_S)
-        found["sessions_s"] = max(map(processes.age_s, stage.speakers().values()))
+        found["sessions_s"] = max(map(process_stats.age_s, stage.speakers().values()))
         await restart
     await _restart_speakers(stage)  # So that BGP state does not count in later memory figures.
     await stage.until_speakers_ready()
