@@ -1,8 +1,8 @@
 """The manual's comparison of both installs with MetalLB, in turns: `make compare`.
 
 Each turn has new clusters to itself. MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and
-`speaker`. The tables are written to comparison.md in the output directory. The first of each mode can be pasted into
-docs/reference/figures.md.
+`speaker`. The tables are written to comparison.md in the output directory. The first under each heading can be pasted
+into docs/reference/figures.md.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median_high
 from typing import Final, NamedTuple
-
-import msgspec
 
 from lab.bench.support import arguments, products, table
 from lab.bench.support.host_load import HostLoad
@@ -37,37 +35,40 @@ IDLE_WAIT_S: Final = 120
 
 
 class Row(NamedTuple):
-    """A row of the tables: scenarios of `outage`, as the clients of one Service see them."""
+    """A row of the tables: a scenario of `outage`, as the clients of one Service see it."""
 
     title: str
-    scenarios: tuple[str, ...]
+    scenario: str
     target: str
 
     def cell(self, results: Sequence[Result], product: str) -> list[Result]:
-        """Return a result for each round that has all the scenarios. It has the worst of each of their figures."""
-        by_scenario = [report.runs(results, product, scenario, self.target) for scenario in self.scenarios]
-        return [_worst(round_) for round_ in zip(*by_scenario, strict=False)]
+        """Return a result for each round."""
+        return report.runs(results, product, self.scenario, self.target)
 
 
-def _worst(results: Sequence[Result]) -> Result:
-    return msgspec.structs.replace(
-        max(results, key=_lost_s),
-        broken=max(run.broken for run in results),
-        longest_wait_s=max(map(_longest_wait_s, results)),
-    )
+class Section(NamedTuple):
+    """A table of the manual. `subject` is the heading of its first column."""
+
+    introduction: str
+    subject: str
+    rows: tuple[Row, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Mode:
     """One half of the comparison. `columns` has the products of `outage`, each with its heading."""
 
-    introduction: str
     columns: Mapping[str, str]
-    rows: tuple[Row, ...]
+    sections: tuple[Section, ...]
     scenarios: tuple[str, ...]
     """The mildest comes first, so that none suffers from the one before."""
     default_runs: int
     results_file: str
+
+    @property
+    def rows(self) -> list[Row]:
+        """The rows of all sections."""
+        return [row for section in self.sections for row in section.rows]
 
     def runs_of(self, results: Sequence[Result], product: str, scenario: str) -> list[Result]:
         """Return one result for each run of a scenario."""
@@ -75,43 +76,62 @@ class Mode:
         return max(runs_by_row, key=len)
 
 
-LAYER2: Final = Mode(
-    introduction="## Layer 2\n\nA DNS request is one datagram to UDP port 53 from a new source port. It is not repeated.",
-    columns=products.COMPARED,
-    rows=(
-        Row("the announcing node loses power, `externalTrafficPolicy: Local`", ("power",), "l2-local"),
-        Row("the same with `Cluster`", ("power",), "l2-cluster"),
-        Row("the same for DNS requests, with `Local`", ("power",), DNS),
-        Row("it is silent for 1.5 s", ("silence-1.5",), "l2-cluster"),
-        Row("a planned move and its return", ("maintenance",), "l2-cluster"),
-        Row("behind an ingress controller, one of three control-plane nodes loses power", INGRESS_VICTIMS, "ingress"),
+FAILOVER: Final = Section(
+    introduction=(
+        "## Failover as a client sees it\n\n"
+        "A DNS request is one datagram to UDP port 53 from a new source port. It is not repeated."
     ),
+    subject="event",
+    rows=(
+        Row("the announcing node loses power, `externalTrafficPolicy: Local`", "power", "l2-local"),
+        Row("it loses power, `Cluster`", "power", "l2-cluster"),
+        Row("it loses power, DNS requests with `Local`", "power", DNS),
+        Row("it is silent for 1.5 s", "silence-1.5", "l2-cluster"),
+        Row("a planned move and its return", "maintenance", "l2-cluster"),
+    ),
+)
+INGRESS: Final = Section(
+    introduction="## Behind an ingress controller\n\nThree nodes also run the control plane and Traefik, and one loses power.",
+    subject="the dead node",
+    rows=(
+        Row("leads kube-controller-manager, and announces the IP", "ingress-leader", "ingress"),
+        Row("runs the API server that Traefik watches", "ingress-watched", "ingress"),
+        Row("does neither", "ingress-neither", "ingress"),
+    ),
+)
+ROUTED: Final = Section(
+    introduction=(
+        "## BGP as a client sees it\n\n"
+        f"All columns have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
+        f"The second is the recommended install with BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
+        "MetalLB's FRR mode has the same BFD and graceful restart, and runs this host's FRR."
+    ),
+    subject="event",
+    rows=(
+        Row("a rolling update of the Pods, `Local`", "bgp-update", "routed-local"),
+        Row("a rolling update of the Pods, `Cluster`", "bgp-update", "routed-cluster"),
+        Row("a node's maintenance and its return, `Local`", "bgp-maintenance", "routed-local"),
+        Row("a node's maintenance and its return, `Cluster`", "bgp-maintenance", "routed-cluster"),
+        Row("a speaker rollout, `Local`", "bgp-rollout", "routed-local"),
+        Row("a speaker rollout, `Cluster`", "bgp-rollout", "routed-cluster"),
+        Row("a node loses power, `Local`", "bgp-power", "routed-local"),
+    ),
+)
+LAYER2: Final = Mode(
+    columns=products.COMPARED,
+    sections=(FAILOVER, INGRESS),
     scenarios=("maintenance", "silence-1.5", "power", *INGRESS_VICTIMS),
     default_runs=3,
     results_file="results.jsonl",
 )
 BGP: Final = Mode(
-    introduction=(
-        "## BGP\n\n"
-        f"All columns have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
-        f"The second is the recommended install with BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
-        "MetalLB's FRR mode has the same BFD and graceful restart, and runs this host's FRR."
-    ),
     columns={
         "default": "default",
         "recommended": "BFD, graceful restart, direct server return",
         "metallb": "MetalLB, native mode",
         "metallb-frr": "MetalLB, FRR mode",
     },
-    rows=(
-        Row("a rolling update of the Pods, `Local`", ("bgp-update",), "routed-local"),
-        Row("a rolling update of the Pods, `Cluster`", ("bgp-update",), "routed-cluster"),
-        Row("a node's maintenance and its return, `Local`", ("bgp-maintenance",), "routed-local"),
-        Row("a node's maintenance and its return, `Cluster`", ("bgp-maintenance",), "routed-cluster"),
-        Row("a speaker rollout, `Local`", ("bgp-rollout",), "routed-local"),
-        Row("a speaker rollout, `Cluster`", ("bgp-rollout",), "routed-cluster"),
-        Row("a node loses power, `Local`", ("bgp-power",), "routed-local"),
-    ),
+    sections=(ROUTED,),
     scenarios=("bgp-maintenance", "bgp-update", "bgp-rollout", "bgp-power"),
     default_runs=2,
     results_file="results-bgp.jsonl",
@@ -174,7 +194,7 @@ def _take_turn(mode: Mode, product: str, number: int, saved: Path) -> bool:
 def _run_on_new_cluster(mode: Mode, product: str, scenarios: list[str], saved: Path) -> bool:
     _wait_until_idle()
     layout = SCENARIOS[scenarios[0]].layout
-    targets = {row.target for row in mode.rows if SCENARIOS[row.scenarios[0]].layout == layout}
+    targets = {row.target for row in mode.rows if SCENARIOS[row.scenario].layout == layout}
     try:
         return runs.make(product, scenarios, targets, proxy_mode=PROXY_MODE, saved=saved)
     except LabError as error:
@@ -202,24 +222,31 @@ def _wait_until_idle() -> None:
 
 
 def tables(mode: Mode, results: Sequence[Result]) -> str:
-    """Return the manual's table, and then tables with the ranges of its figures and the host's load."""
-    with_connections = [row for row in mode.rows if row.target != DNS]
+    """Return the tables of all sections, and then the host's load."""
+    parts = [_section_tables(section, mode.columns, results) for section in mode.sections]
+    loads = {heading: _load(mode, results, product) for product, heading in mode.columns.items()}
+    parts.append(table.by_column("the host", loads))
+    return "\n".join(parts)
+
+
+def _section_tables(section: Section, headings: Mapping[str, str], results: Sequence[Result]) -> str:
+    """Return the manual's table, and then tables with the ranges of its figures."""
+    with_connections = [row for row in section.rows if row.target != DNS]
 
     def of_rows(title: str, rows: Sequence[Row], text: Callable[[Row, list[Result]], str]) -> str:
         columns = {}
-        for product, heading in mode.columns.items():
+        for product, heading in headings.items():
             columns[heading] = {row.title: text(row, row.cell(results, product)) for row in rows}
         return table.by_column(title, columns)
 
-    sections = (
-        f"{mode.introduction}\n",
-        of_rows("event", mode.rows, _medians),
-        of_rows("seconds lost", mode.rows, lambda _, cell: spread(map(_lost_s, cell), "s")),
+    parts = (
+        f"{section.introduction}\n",
+        of_rows(section.subject, section.rows, _medians),
+        of_rows("seconds lost", section.rows, lambda _, cell: spread(map(_lost_s, cell), "s")),
         of_rows("connections broken", with_connections, lambda _, cell: spread(run.broken for run in cell)),
         of_rows("longest wait", with_connections, lambda _, cell: spread(map(_longest_wait_s, cell), "s")),
-        table.by_column("the host", {heading: _load(mode, results, product) for product, heading in mode.columns.items()}),
     )
-    return "\n".join(sections)
+    return "\n".join(parts)
 
 
 def _medians(row: Row, cell: Sequence[Result]) -> str:
