@@ -1,7 +1,7 @@
 """Long runs of the memberlist simulation: `python -m tests.simulation`.
 
 --budget 60                                         measure for an hour, resuming the last run; narrow it with --profile, --n, --loss
-table                                               print all results and update the docs page
+table                                               print all results; --page FILE also writes their summary
 chunk --kind crash --profile ring --n 10 --seed 3   reproduce one result
 chaos --profile compat --n 5 --seed 7               one run of random faults; with --runs 1000 --budget 10, many
 site --n 1000                                       recovery from a site-wide power cut; --real 5 models all but five members
@@ -26,9 +26,7 @@ from tests.simulation.memberlist.profiles import ALL, PROFILES
 from tests.simulation.memberlist.site import Site, started
 from tests.support.memberlist.checks import InvariantError
 
-ROOT = Path(__file__).parents[3]
 RESULTS = Path(__file__).with_name("failure-detection.jsonl")
-PAGE = ROOT / "docs" / "development" / "failure-detection.md"
 
 
 def parser() -> argparse.ArgumentParser:
@@ -45,7 +43,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--runs", type=int, default=1, help="with chaos: so many seeds from --seed on")
     made.add_argument("--real", type=int, default=0, help="with site: so many members are real, the others modelled; 0 for all")
     made.add_argument("--results", type=Path, default=RESULTS, help="JSON lines, appended to")
-    made.add_argument("--page", type=Path, default=PAGE, help="where the tables go")
+    made.add_argument("--page", type=Path, help="a Markdown file with the marker lines of tables.py, for the summary")
     made.add_argument("--any-code", action="store_true", help="add up lines that were measured with other code too")
     return made
 
@@ -119,7 +117,7 @@ def _table(asked: argparse.Namespace) -> None:
     versions = sorted({line["code"] for of_cell in lines.values() for line in of_cell})
     about = f"Hash of the measured code: {', '.join(versions) or 'none'}."
     _say(tables.markdown(lines))
-    if asked.page.exists() and lines:
+    if asked.page and asked.page.exists() and lines:
         tables.write(asked.page, lines, about)
 
 

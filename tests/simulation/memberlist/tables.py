@@ -1,4 +1,4 @@
-"""Formats the results of measure.py: full tables for the terminal, and a summary for failure-detection.md."""
+"""Formats the results of measure.py: full tables for the terminal, and a summary for a Markdown page."""
 
 from __future__ import annotations
 

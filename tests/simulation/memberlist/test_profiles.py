@@ -1,4 +1,4 @@
-"""Every profile meets its guarantees in virtual time, also among foreign members. failure-detection.md has the long runs."""
+"""Every profile meets its guarantees in virtual time, also among foreign members. command.py makes the long runs."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
