@@ -241,8 +241,7 @@ class Core:
                 self.members.leave(now)
                 self._leave_unreported = True
             case UpdateMeta(meta=meta):
-                is_cut_off = self._safeguards is not None and self._safeguards.is_cut_off(now)
-                self.members.set_meta(meta, hold=is_cut_off)
+                self.members.set_meta(meta, hold=self._is_cut_off(now))
             case BePatient():
                 self._patience_reason = event.reason
                 self._asks_others_for_patience = event.ask_others
@@ -329,7 +328,7 @@ class Core:
         """
         # Only the few members that check a suspect's host notice a slow link, so they tell the others.
         found_slow_link = self._safeguards is not None and self._safeguards.found_slow_link
-        self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link)
+        self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link, hold=self._is_cut_off(now))
         reactions = self._react_to_changes(effects, now)
         effects += reactions
         effects += self._send_urgent(now)
@@ -337,6 +336,9 @@ class Core:
         if self.lag.usual_s:
             effects += self._report_starvation(now)
         return effects
+
+    def _is_cut_off(self, now: float) -> bool:
+        return self._safeguards is not None and self._safeguards.is_cut_off(now)
 
     def _report_starvation(self, now: float) -> list[Effect]:
         if now < self._starvation_check_at or not self._base_config.report_impairments:

@@ -281,14 +281,14 @@ class Members:
             self.own.incarnation = _next_incarnation(self.own.incarnation)
             self._gossip(self.own_alive())
 
-    def ask_patience(self, *, asks: bool) -> None:
-        """Publish whether this member asks for patience."""
+    def ask_patience(self, *, asks: bool, hold: bool) -> None:
+        """Publish whether this member asks for patience; `hold` is as in set_meta()."""
         if asks == self._asks_patience:
             return
         has_marker = bool(self._config.profile)
         if has_marker and not self.leaving:
             self._asks_patience = asks
-            self.set_meta(self.own.seen().meta)  # The same metadata, with a new marker.
+            self.set_meta(self.own.seen().meta, hold=hold)  # The same metadata, with a new marker.
 
     def leave(self, now: float) -> None:
         """Broadcast that this member is leaving. Idempotent."""

@@ -1,6 +1,6 @@
 """The safeguards against false positives, on member cores in virtual time."""
 
-from memberlist.effects import Isolated, IsolationEnded, Joined, Left
+from memberlist.effects import BePatient, Isolated, IsolationEnded, Joined, Left
 from memberlist.messages import Dead, State
 from memberlist.profiles import configured
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
@@ -36,6 +36,23 @@ def test_unconfirmed_death_is_doubted_and_refuted() -> None:
     ring.run(2)
     assert members.get("n2").incarnation > before
     assert ring["n3"].heard(Left, "n2") == []
+
+
+def test_a_deaf_member_stays_dead_when_it_stops_asking_for_patience() -> None:
+    ring = a_ring("subsecond", 2)
+    ring.give(ring["n2"], BePatient("a reason", ask_others=True))
+    ring.run(2)
+    ring.link("n1", "n2", cut=True)
+    assert ring.run_until(lambda: bool(ring["n1"].heard(Left, "n2") and ring["n2"].heard(Left, "n1")), within_s=20)
+
+    ring.give(ring["n2"], BePatient(""))
+    ring.run(2)
+    assert len(ring["n1"].heard(Joined, "n2")) == 1
+
+    ring.heal()
+    assert ring.run_until(ring.agreed, within_s=5)
+    assert ring["n1"].states()["n2"] is State.ALIVE
+    assert ring["n1"].core.members.asking_patience() == ""
 
 
 def test_a_false_death_ends_without_a_join_and_all_back_off_for_a_while() -> None:
