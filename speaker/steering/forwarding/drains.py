@@ -52,6 +52,8 @@ class Drain:
     """False once this speaker has seen it lose buckets, or has been told that it drains."""
     connections: int | None = None
     """As it has last reported."""
+    has_unreliable_link: bool = False
+    """As it has last reported. That outlasts the report itself, which goes when the node is lost."""
     fault: DrainFault | None = None
     fault_at: float = math.inf
     udp_until: float = math.inf

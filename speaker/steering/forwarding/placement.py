@@ -23,7 +23,7 @@ from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
 from speaker.decide.shares import Shares
 from speaker.steering.forwarding.delays import Delays
-from speaker.steering.forwarding.drains import CATCH_UP_S, DIRECT_RETURN_IDLE_S, IDLE_S
+from speaker.steering.forwarding.drains import CATCH_UP_S, DIRECT_RETURN_IDLE_S, IDLE_S, DrainFault
 from speaker.steering.forwarding.messages import RingAnswer, RingQuery
 from speaker.steering.forwarding.orders import Counted
 from speaker.steering.forwarding.owners import Owners
@@ -240,6 +240,8 @@ class Placement:
             for node, drain in rings.drains.items():
                 shares = self.shares.get(address)
                 fault = None if cut_off else peers.fault(node, address, shares)
+                stays_unreliable = drain.has_unreliable_link and fault is DrainFault.LOST
+                drain.has_unreliable_link = stays_unreliable or peers.has_unreliable_link(node, address)
                 grace_s = peers.grace_s(node, fault, shares)
                 if drain.follow_fault(fault, peers.table[node].silent_at, grace_s, now):
                     with_new_fault.add(address)

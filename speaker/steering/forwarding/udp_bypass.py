@@ -25,7 +25,7 @@ def udp_bypass(address: IPAddress, rings: Rings, without_rules: frozenset[NodeNa
         return NO_BYPASS
     unfit = set(without_rules)
     for node, drain in rings.drains.items():
-        if now >= drain.udp_until or peers.table.is_shutting_down(node) or peers.has_unreliable_link(node, address):
+        if now >= drain.udp_until or peers.table.is_shutting_down(node) or drain.has_unreliable_link:
             unfit.add(node)
 
     ports_by_nodes: dict[frozenset[NodeName], list[int]] = defaultdict(list)

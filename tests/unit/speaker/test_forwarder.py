@@ -445,6 +445,24 @@ def test_only_dns_skips_a_node_that_may_be_down(hosts, dns_next) -> None:
     assert (udp_next(node, 53), udp_next(node, 51820)) == (dns_next, IPS[FIRST])
 
 
+def test_udp_skips_a_node_with_an_unreliable_link_until_it_reports_a_good_one() -> None:
+    node = after_a_move(service=udp_service("vpn", "a b c", 51820))
+    healthy = node.health[FIRST]
+    node.health[FIRST] = replace(healthy, faults=(UNRELIABLE_LINK,))
+    node.elect(SECOND, THIRD)
+    assert udp_next(node, 51820) is None
+
+    node.hosts = a_table(members={THIRD})
+    del node.health[FIRST]
+    node.elect(SECOND, THIRD)
+    assert udp_next(node, 51820) is None
+
+    node.hosts = a_table(members={FIRST, THIRD})
+    node.health[FIRST] = healthy
+    node.elect(SECOND, THIRD)
+    assert udp_next(node, 51820) == IPS[FIRST]
+
+
 @pytest.mark.parametrize("state", ["draining", "maintenance"])
 def test_udp_skips_a_node_whose_speaker_stops_in_planned_work(state: str) -> None:
     node = after_a_move(service=udp_service("vpn", "a b c", 51820))
