@@ -81,6 +81,17 @@ def test_a_broken_connection_is_a_finding_only_with_steering(recommended, expect
     assert symptoms_of_sabotage(layout, lambda owner: owner.conntrack.clear()) == expected
 
 
+def test_a_client_may_give_up_while_no_reachable_node_has_all_pods_of_a_shared_ip():
+    shared = Ip(host=72, mode="bgp-bfd", policy="Local", workloads=("mail", "dns"), direct=True)
+    behind_other_router = Ip(host=73, mode="bgp-graceful-bfd", policy="Local", workloads=("dns",))
+    rehashed = Ip(host=74, mode="bgp-bfd", policy="Local", workloads=("dns",))
+    layout = Layout(nodes=2, recommended=True, ips=(shared, behind_other_router, rehashed), second_network=("n1", "n2"))
+    event = story.RefuseSession(mode="bgp-bfd", node="n1", seconds=20)
+    outcome = run_story(Story(sequential=True, seed=0, layout=layout, events=(event,)))
+    assert {(broken.service, broken.has_common_node) for broken in outcome.breaks} == {("dns-72", False), ("dns-74", True)}
+    assert not outcome.findings
+
+
 def test_two_owners_are_no_recovery():
     async def script(stage):
         first, *others = stage.cluster.nodes.values()

@@ -75,6 +75,7 @@ class Meter:
             node=connection.node.name,
             pod_node=connection.tracked.pod.node.name,
             backend_node=connection.backend_node,
+            has_common_node=connection.service in self._servable_since,
         )
         self._outcome.breaks.append(broken)
         self._note(connection.service, "connection breaks", str(connection), trip)

@@ -115,6 +115,8 @@ def _may_break(broken: Break, step: Step) -> bool:
     limit_s = limit_of(step.disruption, cell, step.length_s).seconds(cell, step.length_s)
     if not broken.loss.resets and limit_s > GIVE_UP_S:  # It has waited no longer than new connections may fail.
         return True
+    if not broken.loss.resets and not broken.has_common_node:  # The same, for the row 'No Pod'.
+        return True
     if broken.protocol == "udp" and broken.node in step.unreliable:
         return True
     match step.event:

@@ -37,6 +37,8 @@ class Break:
     pod_node: str
     backend_node: str = ""
     """Behind an ingress controller, the node of the Pod that had its requests."""
+    has_common_node: bool = True
+    """Whether some node could serve all Services on the IP at that time."""
 
 
 class Breach(Enum):
