@@ -281,7 +281,7 @@ class Members:
             self.own.incarnation = _next_incarnation(self.own.incarnation)
             self._gossip(self.own_alive())
 
-    def ask_patience(self, *, asks: bool, hold: bool) -> None:
+    def ask_patience(self, *, asks: bool, hold: bool = False) -> None:
         """Publish whether this member asks for patience; `hold` is as in set_meta()."""
         if asks == self._asks_patience:
             return

@@ -60,6 +60,13 @@ def test_the_parts_of_the_core_take_the_old_keywords() -> None:
     assert Judge(config, members, LagGuard()).wake_at() == 4.0
 
 
+def test_a_request_for_patience_is_published_at_once_by_default() -> None:
+    config = configured("fast", "a", "192.0.2.1")
+    members = Core(config, 7946, keyring=None, rng=random.Random(1), nonces=lambda: bytes(12)).members  # noqa: S311  (repeatable)
+    members.ask_patience(asks=True)
+    assert members.own.incarnation == 2
+
+
 def test_slower_takes_the_keywords_of_every_release() -> None:
     assert slower(one="ring", other="balanced") == "balanced"
     assert slower("compat", other="balanced") == "compat"
