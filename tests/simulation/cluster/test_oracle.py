@@ -1,6 +1,7 @@
 """The oracle allows the losses of the table and no others, and a failing story shrinks to its cause."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -88,8 +89,13 @@ def test_a_client_may_give_up_while_no_reachable_node_has_all_pods_of_a_shared_i
     layout = Layout(nodes=2, recommended=True, ips=(shared, behind_other_router, rehashed), second_network=("n1", "n2"))
     event = story.RefuseSession(mode="bgp-bfd", node="n1", seconds=20)
     outcome = run_story(Story(sequential=True, seed=0, layout=layout, events=(event,)))
-    assert {(broken.service, broken.has_common_node) for broken in outcome.breaks} == {("dns-72", False), ("dns-74", True)}
+    assert {broken.service for broken in outcome.breaks if broken.unservable_for_s} == {"dns-72"}
+    assert {broken.service for broken in outcome.breaks if not broken.unservable_for_s} == {"dns-74"}
     assert not outcome.findings
+
+    # A short period does not explain why a client has waited for so long.
+    outcome.breaks[:] = [replace(broken, unservable_for_s=5) for broken in outcome.breaks]
+    assert [finding.symptom for finding in oracle.judge_steps(outcome)] == ["refused session: BGP connections break"]
 
 
 def test_two_owners_are_no_recovery():

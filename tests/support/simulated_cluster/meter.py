@@ -34,6 +34,8 @@ class Meter:
         self._observed_at = -math.inf
         self._servable_since = dict.fromkeys(cluster.services, -math.inf)
         """For the Services that have a node which can serve their whole IP."""
+        self._unservable_since: dict[Service, float] = {}
+        """For the other Services."""
         self._noted_at: dict[tuple[Service, str], float] = {}
 
     def before_requests(self) -> None:
@@ -44,8 +46,10 @@ class Meter:
         for service in self._cluster.services:
             if reach.common_nodes(self._cluster, service):
                 self._servable_since.setdefault(service, now)
+                self._unservable_since.pop(service, None)
             else:
                 self._servable_since.pop(service, None)
+                self._unservable_since.setdefault(service, now)
 
     def failed(self, service: Service, traffic: Traffic, flow: Flow, trip: Trip) -> None:
         outcome = self._outcome
@@ -67,6 +71,7 @@ class Meter:
         if not trip.loss.resets and not reach.serving_nodes(self._cluster, connection.service):
             self._note(connection.service, "connection times out without a Pod", str(connection), trip)
             return
+        unservable_since = self._unservable_since.get(connection.service)
         broken = Break(
             at=self._world.now - self._began_at,
             service=connection.service.name,
@@ -75,7 +80,7 @@ class Meter:
             node=connection.node.name,
             pod_node=connection.tracked.pod.node.name,
             backend_node=connection.backend_node,
-            has_common_node=connection.service in self._servable_since,
+            unservable_for_s=None if unservable_since is None else self._world.now - unservable_since,
         )
         self._outcome.breaks.append(broken)
         self._note(connection.service, "connection breaks", str(connection), trip)

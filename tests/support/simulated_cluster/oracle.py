@@ -113,9 +113,9 @@ def _may_break(broken: Break, step: Step) -> bool:
     if step.disruption in _CUTS_NODE_OFF and is_on_faulty_node:
         return True
     limit_s = limit_of(step.disruption, cell, step.length_s).seconds(cell, step.length_s)
+    if broken.unservable_for_s is not None:  # As in costs(), such a period does not count against the step's limit.
+        limit_s += NO_POD.seconds(cell, broken.unservable_for_s)
     if not broken.loss.resets and limit_s > GIVE_UP_S:  # It has waited no longer than new connections may fail.
-        return True
-    if not broken.loss.resets and not broken.has_common_node:  # The same, for the row 'No Pod'.
         return True
     if broken.protocol == "udp" and broken.node in step.unreliable:
         return True

@@ -37,8 +37,8 @@ class Break:
     pod_node: str
     backend_node: str = ""
     """Behind an ingress controller, the node of the Pod that had its requests."""
-    has_common_node: bool = True
-    """Whether some node could serve all Services on the IP at that time."""
+    unservable_for_s: float | None = None
+    """For how long no node has been able to serve all Services on the IP; None if one can."""
 
 
 class Breach(Enum):
