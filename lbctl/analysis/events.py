@@ -51,7 +51,7 @@ def _with_failovers(events: Sequence[Event], facts: Facts) -> Iterable[TimelineE
         node = _node_of(event)
         previous = previous_nodes.get(event, node)
         if previous != node:
-            outage_s = _outage_s(event, (previous, node), facts)
+            outage_s = _outage_s(event, previous, node, facts)
             note = f"{event.note}, moved from {previous}{_outage_text(outage_s)}"
             entry = replace(entry, note=note, moved_from=previous, outage_s=outage_s)
         yield entry
@@ -89,7 +89,7 @@ def _outage_text(outage_s: float | None) -> str:
     return f", outage {outage_s:.1f} s" if outage_s else ", no outage"
 
 
-def _outage_s(event: Event, nodes: Iterable[str], facts: Facts) -> float | None:
+def _outage_s(event: Event, previous: str, successor: str, facts: Facts) -> float | None:
     """Return the downtime of a Service's IP during a move between two nodes; None if neither speaker recorded it."""
     _, _, key = event.object.partition(" ")
     service = facts.service(key)
@@ -102,9 +102,12 @@ def _outage_s(event: Event, nodes: Iterable[str], facts: Facts) -> float | None:
     except ValueError:
         return None
     outages_s = []
-    for node in nodes:
+    for node in (previous, successor):
         for takeover in facts.speakers.get(node, {}).get("takeovers", ()):
             same_move = takeover["address"] in addresses and abs(takeover["announced_at"] - at) <= MAX_SKEW_S
-            if same_move:
-                outages_s.append(float(takeover["outage_s"]))
+            outage_s = float(takeover["outage_s"])
+            # The new node records an outage, and the old one a handover. Their other records are about the next or the last move.
+            recorder = successor if outage_s else previous
+            if same_move and node == recorder:
+                outages_s.append(outage_s)
     return max(outages_s, default=None)

@@ -20,12 +20,23 @@ from tests.support.lbctl.clusters import a_cluster, a_service, assigned, took_ov
     [
         (took_over("n2", 10.4), 0.7),
         (took_over("n1", 9.6, outage_s=0.0), 0.0),
+        (took_over("n2", 10.9, outage_s=0.0), None),
+        (took_over("n1", 8.0), None),
         (took_over("n2", 40.0), None),
         (took_over("n2", 10.4, "192.0.2.99"), None),
         (took_over("n3", 10.4), None),
         ({"component": "speaker", "node": "n2"}, None),
     ],
-    ids=["that move", "handed over", "a later one", "another address", "another node", "an older speaker"],
+    ids=[
+        "that move",
+        "handed over",
+        "handed on",
+        "the one before",
+        "a later one",
+        "another address",
+        "another node",
+        "an older speaker",
+    ],
 )
 def test_move_includes_reported_outage(status: dict[str, Any], outage_s: float | None) -> None:
     facts = a_cluster(a_service(), assigned("n1", 0), assigned("n2", 10), assigned("n2", 20), statuses=(status,))
