@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from config.codes import CODES
 from config.model import ServiceKey
@@ -10,16 +11,25 @@ from config.rules import RESERVED
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis import bgp_reason, endpoints, reachability
+from lbctl.analysis import bgp_reason, endpoints, interfaces, reachability
 from lbctl.analysis.announcements import announcers
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.prediction import compiled, planner_of
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service
 
+ANOTHER_NODE_ANSWERS: Final = (
+    "Only nodes answer, so leave the pool as it is. Either the speakers do not hear each other (LB041), kube-proxy lacks "
+    "strictARP (LB060), or the IP is configured on a node (LB091)."
+)
+"""The remedy of LB071 if no foreign host is involved."""
+_DAEMON_MISSING: Final = frozenset({"LB033", "LB050", "LB054"})
+
 
 def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Finding:
     """Return the finding with a remedy for this installation, and for the Service that it is about."""
+    if facts.is_absent and finding.code in _DAEMON_MISSING:
+        return replace(finding, advice=f"{facts.not_installed}. To install it, see docs/how-to/install.md.")
     text = finding.advice
     if not text and service is not None:
         text = _advice(finding.code, service, facts)
@@ -39,7 +49,7 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return f"Use a name from `lbctl pools`, or remove {pool}."
         case "LB005" if request:
             where = f"the pool that {pool} names" if pool else "one pool"
-            return f"Set {request} to IPs from {where}, or add the IPs to that pool."
+            return f"Set {request} to IPs from {where}, or add the IPs to that pool. `lbctl pools` lists the ranges."
         case "LB006":
             return _move_holders(service, facts)
         case "LB009" if peers := bgp_reason.peers_without_advertisement(service, facts):
@@ -65,8 +75,8 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return "Set the nodeName of the endpoints to nodes that may announce, or set externalTrafficPolicy: Cluster."
         case "LB032" if local:
             return "Only a node with a ready endpoint may announce this Service. Resolve the cause on such a node, or set externalTrafficPolicy: Cluster."
-        case "LB038" if facts.has_all_config and not _lists_interfaces(service, facts):
-            return "Repair the interface that the message names. IPv6 needs a link-local address on it."
+        case "LB038" if facts.has_all_config:
+            return _interfaces(service, facts)
         case "LB039" if not local:
             return "Select all Services that share the IP with one L2Advertisement, without serviceSelectors."
         case "LB040":
@@ -136,9 +146,16 @@ def _annotation(service: Service, name: str) -> str:
     return next((key for key in keys if key in annotations), "")
 
 
-def _lists_interfaces(service: Service, facts: Facts) -> bool:
+def _interfaces(service: Service, facts: Facts) -> str:
+    """Return the remedy of LB038, with the advertisements that list interfaces, and those that the nodes have."""
     advertisements = advertisements_of(observe.service(service), compiled(facts).config)
-    return any(advertisement.interfaces for advertisement in advertisements.layer2)
+    listing = [advertisement.name for advertisement in advertisements.layer2 if advertisement.interfaces]
+    if not listing:
+        return "Repair the interface that the message names. IPv6 needs a link-local address on it."
+    text = f"Correct or remove spec.interfaces in the L2Advertisement {join_limited(listing, 3)}, or repair the interface."
+    if usable := interfaces.usable_names(facts):
+        text += f" The speakers can use {join_limited(usable, 8)}."
+    return text
 
 
 def _advertisement(service: Service, facts: Facts) -> str:

@@ -5,6 +5,7 @@ Facts that could not be read are omitted; the others stay valid.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -37,6 +38,8 @@ _WARNINGS_UP_TO_0_3: Final = {
     "outside the cluster": "ADDRESS_TAKEN",
 }
 SHARES: Final = "direct server return"
+_SOURCE_PORT: Final = re.compile(r":\d+(?=->)")
+"""In Go's network errors, such as that of a failed pull. It differs in each attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -516,9 +519,7 @@ def _chain(
         steps.append(Step("address", address.detail, address.by))
     if view is not None:
         steps += _endpoint_steps(view, address, facts)
-    for pod in facts.pending_pods.get(key, ())[: service_causes.SHOWN_MAX]:
-        problem = pod.problem or "it has not started"
-        steps.append(Step("Pending", f"{pod.name}: {problem}", "Pod"))
+    steps += _pending_steps(key, facts)
     steps += _spec_steps(view)
     steps += _layer2_steps(key, announcing_nodes, facts)
     if view is not None:
@@ -542,6 +543,16 @@ def _endpoint_steps(view: objects.Service, address: _Allocation, facts: Facts) -
         yield Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice")
     if terminating := endpoints.terminating(view, facts):
         yield Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice")
+
+
+def _pending_steps(key: str, facts: Facts) -> list[Step]:
+    """Return each problem of the Pending Pods once."""
+    pods_by_problem: dict[str, list[str]] = {}
+    for pod in facts.pending_pods.get(key, ()):
+        problem = _SOURCE_PORT.sub("", pod.problem or "it has not started")
+        pods_by_problem.setdefault(problem, []).append(pod.name)
+    steps = [Step("Pending", f"{join_limited(pods, 3)}: {problem}", "Pod") for problem, pods in pods_by_problem.items()]
+    return steps[: service_causes.SHOWN_MAX]
 
 
 def _layer2_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator[Step]:

@@ -65,6 +65,18 @@ def by_severity(findings: Iterable[Finding]) -> tuple[tuple[Finding, ...], tuple
     return failures, warnings
 
 
+def with_remedies(findings: Iterable[Finding]) -> list[str]:
+    """Return a line for each finding, and each remedy once, below its findings."""
+    texts_by_fix: dict[tuple[str, str], list[str]] = {}
+    for finding in findings:
+        texts_by_fix.setdefault((finding.code, finding.remedy), []).append(finding.text)
+    lines: list[str] = []
+    for (code, remedy), texts in sorted(texts_by_fix.items()):
+        lines += [f"{code}: {text}" for text in sorted(texts)]
+        lines.append(f"Fix:   {remedy}")
+    return lines
+
+
 def stale_caches(statuses: Iterable[Status]) -> list[str]:
     """Return a message for each daemon and kind whose watch has been silent for too long."""
     messages = []

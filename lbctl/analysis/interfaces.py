@@ -35,8 +35,20 @@ def _in_subnet(candidates: Interfaces, address: str) -> Interfaces:
 
 def macs(node: str, facts: Facts) -> frozenset[str]:
     """Return the MAC addresses of a node; none if its speaker was not queried."""
-    links = facts.speakers.get(node, {}).get("world", {}).get("links", ())
-    return frozenset(str(link.get("mac")) for link in links)
+    return frozenset(str(link.get("mac")) for link in _links(node, facts))
+
+
+def usable_names(facts: Facts) -> list[str]:
+    """Return the interfaces on which any speaker that was queried could announce."""
+    names = set()
+    for node in facts.speakers:
+        names |= {link["name"] for link in _links(node, facts) if link.get("usable")}
+    return sorted(names)
+
+
+def _links(node: str, facts: Facts) -> Iterable[Status]:
+    links: Iterable[Status] = facts.speakers.get(node, {}).get("world", {}).get("links", ())
+    return links
 
 
 def obstacle(node: str, address: str, facts: Facts) -> Finding | None:

@@ -15,7 +15,7 @@ from typing import Any
 from config.networks import Networks
 from config.text import join_limited
 from lbctl.analysis import endpoints, interfaces, node_health, node_paths, reachability
-from lbctl.analysis.advice import fitted
+from lbctl.analysis.advice import ANOTHER_NODE_ANSWERS, fitted
 from lbctl.analysis.checks import CheckResult
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.facts.model import Attempt, Connection, Facts
@@ -284,7 +284,9 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
         who = f"node {reply['node']} ({reply['mac']})" if reply.get("node") else f"a foreign host with MAC {reply['mac']}"
         text = f"{about} is announced by node {owner}, but {who} replies {'too' if expected else 'instead'}"
         proxied = not expected and not reply.get("node") and _said(result) == "accepted"
-        yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advisory=proxied)
+        only_nodes = all(other.get("node") for other in unexpected)
+        advice = ANOTHER_NODE_ANSWERS if only_nodes else ""
+        yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advice, advisory=proxied)
     if _said(result) == "refused" and not unexpected:
         yield Finding("LB072", f"{about} port {probe.port} refuses connections (tested from node {node})", port=probe.name)
     if _said(result) == "nothing" and not unexpected:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 from config.codes import Symptom
 from config.text import join_limited
+from lbctl.analysis.advice import ANOTHER_NODE_ANSWERS
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.client_probe import port_causes
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
@@ -179,7 +180,8 @@ def _wrong_host(seen: Observation, target: Target) -> Iterator[Finding]:
         if failures and target.owner is None and str(seen.address) not in target.nodes_by_ip:
             yield replace(failures[0], text=f"{failures[0].text}; {min(hosts.values())} answers {seen.protocol} for the IP")
         return
-    finding = Finding("LB071", text)
+    only_nodes = all(mac in target.nodes_by_mac for mac in replies)
+    finding = Finding("LB071", text, ANOTHER_NODE_ANSWERS if only_nodes else "")
     known = target.causes_of(Symptom.WRONG_HOST)
     no_known_node = hosts.keys().isdisjoint(target.nodes_by_mac.values())
     no_reported_failure = set(known).isdisjoint(target.findings)

@@ -18,7 +18,7 @@ from lbctl.analysis import api_ip, overview
 from lbctl.analysis.changes import applied
 from lbctl.analysis.checks import CheckResult, run_checks
 from lbctl.analysis.explanation import Explanation
-from lbctl.analysis.findings import result_data
+from lbctl.analysis.findings import result_data, with_remedies
 from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
@@ -104,13 +104,10 @@ def _print_for_pipe(results: Sequence[CheckResult]) -> None:
 
 
 def _details(result: CheckResult) -> list[str]:
-    texts_by_fix: dict[tuple[str, str], list[str]] = {}  # Each remedy is printed once, below its findings.
-    for finding in (*result.findings, *result.warnings):
-        texts_by_fix.setdefault((finding.code, finding.remedy), []).append(finding.text)
-    details: list[str] = []
-    for (code, remedy), texts in sorted(texts_by_fix.items()):
-        details += [f"{code}: {text}" for text in sorted(texts)]
-        details.append(f"Fix:   {remedy}")
+    findings = (*result.findings, *result.warnings)
+    details = with_remedies(findings)
+    if any(finding.code == "LB072" for finding in findings):
+        details.append("Next:  `lbctl explain NAMESPACE/NAME` also tries the Pods' own ports, which narrows this down.")
     details += [f"not checked: {subject}" for subject in result.left_out]
     return details
 

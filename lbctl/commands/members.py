@@ -6,7 +6,7 @@ import argparse
 from dataclasses import asdict
 
 from lbctl.analysis import causes, node_health
-from lbctl.analysis.findings import by_severity
+from lbctl.analysis.findings import by_severity, with_remedies
 from lbctl.analysis.members import Member, members
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
@@ -24,8 +24,8 @@ def render(facts: Facts, output: str) -> int:
     else:
         rows = [_row(member) for member in listed]
         print(format_table(("NODE", "SPEAKER", "L2 SERVICES", "POD", "MEMBERLIST", "HEALTH"), rows, wide=output == "wide"))
-        for finding in (*findings, *warnings):
-            print(format_message(f"{finding.code}: {finding.text}"))
+        for line in (*with_remedies(findings), *with_remedies(warnings)):
+            print(format_message(line))
     if facts.daemons is None and not facts.speakers:
         return EXIT_ERROR
     all_healthy = all(member.is_healthy for member in listed)

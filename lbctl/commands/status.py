@@ -49,15 +49,11 @@ def render(facts: Facts, output: str, *, after_rollout: bool = False) -> int:
             "unread": [str(failure) for failure in facts.read_failures],
         }
         print(format_data(data, output))
-    elif _is_absent(facts):
+    elif facts.is_absent:
         print(format_message(f"{facts.not_installed} (cluster: {facts.cluster})"))
     else:
         _print(state, wide=output == "wide")
     return _exit_status(state)
-
-
-def _is_absent(facts: Facts) -> bool:
-    return bool(facts.not_installed) and not facts.statuses
 
 
 def _exit_status(state: Overview) -> int:
@@ -123,7 +119,7 @@ def _collect(options: argparse.Namespace) -> Facts:
 
 def _show(facts: Facts, options: argparse.Namespace) -> int:
     status = render(facts, options.output, after_rollout=options.wait)
-    said_in_one_line = _is_absent(facts) and options.output in {"text", "wide"}
+    said_in_one_line = facts.is_absent and options.output in {"text", "wide"}
     if not said_in_one_line:
         collect.print_sources(facts, status, options)
     return status
@@ -156,6 +152,6 @@ def _settled(options: argparse.Namespace, deadline: float) -> Facts:
     while True:
         facts = _collect(options)
         state = _state(facts, after_rollout=True)
-        if _exit_status(state) == EXIT_OK or _is_absent(facts) or time.monotonic() >= deadline:
+        if _exit_status(state) == EXIT_OK or facts.is_absent or time.monotonic() >= deadline:
             return facts
         time.sleep(POLL_S)

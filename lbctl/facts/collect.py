@@ -42,6 +42,8 @@ def print_sources(facts: Facts, status: int, options: argparse.Namespace) -> Non
         if failure.crd_missing and options.pre:  # Expected before the installation.
             continue
         print(format_message(f"warning: cannot read {failure}"), file=sys.stderr)
+    if facts.is_absent and not facts.read_failures and not options.pre:  # An uninstall has kept the pools.
+        print(format_message(f"warning: {facts.not_installed}"), file=sys.stderr)
     print(format_message(f"cluster: {facts.cluster}"), file=sys.stderr)
 
 

@@ -300,6 +300,11 @@ class Facts:
         return any("plan" in status for status in self.statuses)
 
     @property
+    def is_absent(self) -> bool:
+        """Whether nothing is installed, and no daemon has answered either."""
+        return bool(self.not_installed) and not self.statuses
+
+    @property
     def has_all_config(self) -> bool:
         """Whether all configuration kinds and the Namespaces were read."""
         return self.namespaces is not None and bool(self.configuration) and None not in self.configuration.values()

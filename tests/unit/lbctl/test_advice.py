@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,11 +13,13 @@ from config.rules import MAINTENANCE
 from lbctl.analysis.advice import fitted
 from lbctl.analysis.explanation import explain
 from lbctl.analysis.findings import Finding
+from lbctl.analysis.prediction import predict
 from lbctl.analysis.transfer_preflight import Backend
-from lbctl.commands import doctor, status
-from lbctl.facts.model import Facts
-from tests.support.lbctl.clusters import ADDRESS, a_node, a_service, an_advertisement, endpoints
-from tests.unit.lbctl.faults import cluster_with
+from lbctl.commands import doctor, members, status
+from lbctl.facts.collect import print_sources
+from lbctl.facts.model import Facts, PendingPod
+from tests.support.lbctl.clusters import ADDRESS, a_cluster, a_node, a_pool, a_service, an_advertisement, endpoints
+from tests.unit.lbctl.faults import FAULTS, cluster_with
 from tests.unit.lbctl.situations import SIX, dual, owner, pods
 
 WEB = "default/web"
@@ -23,8 +27,8 @@ HTTP = [{"name": "http", "port": 80}]
 
 
 def without_node(address: str) -> dict[str, Any]:
-    members = {"addressType": "IPv4", "endpoints": [{"addresses": [address]}], "ports": [{"port": 9999}]}
-    return endpoints() | members
+    fields = {"addressType": "IPv4", "endpoints": [{"addresses": [address]}], "ports": [{"port": 9999}]}
+    return endpoints() | fields
 
 
 def remedy(code: str, facts: Facts) -> str:
@@ -89,3 +93,36 @@ def test_a_node_in_maintenance_is_a_warning(
     assert ("node n3 is in maintenance" in capsys.readouterr().out) == warns
     assert status.render(facts, "text") == 0
     assert ("node n3 is in maintenance" in capsys.readouterr().out) == warns
+
+
+def test_a_missing_interface_is_shown_with_its_advertisement_and_the_usable_interfaces() -> None:
+    links = [{"name": "eth0", "usable": True}, {"name": "eth1", "usable": False}]
+    advice = remedy("LB038", owner(an_advertisement(interfaces=["ens18"]), world={"links": links}))
+    assert "in the L2Advertisement l2," in advice
+    assert advice.endswith("The speakers can use eth0.")
+
+
+def test_an_ip_of_no_pool_leads_to_the_ranges() -> None:
+    assert "`lbctl pools`" in remedy("LB005", owner(a_service(loadBalancerIP="198.51.100.1")))
+
+
+def test_pending_pods_with_one_problem_share_a_line() -> None:
+    pull = "ErrImagePull: read udp [::1]:{}->[::1]:53"
+    pending = (PendingPod("a", pull.format(59783)), PendingPod("b", pull.format(43322)), PendingPod("c", "no node fits"))
+    facts = replace(owner(), pending_pods={WEB: pending})
+    assert steps("Pending", facts) == ["a, b: ErrImagePull: read udp [::1]->[::1]:53", "c: no node fits"]
+
+
+def test_members_names_the_remedy(capsys: pytest.CaptureFixture[str]) -> None:
+    _, facts = FAULTS["port 7946 is closed to n3"]
+    members.render(facts, "text")
+    assert "port 7946" in capsys.readouterr().out
+
+
+def test_after_an_uninstall_the_remedy_is_to_install(capsys: pytest.CaptureFixture[str]) -> None:
+    facts = a_cluster(a_service(), a_pool(), an_advertisement(), endpoints())
+    facts = replace(facts, daemons=(), not_installed="metallb-py is not installed")
+    (finding,) = explain(WEB, facts, predict(facts)).findings
+    assert finding.remedy.startswith("metallb-py is not installed. To install it")
+    print_sources(facts, 1, Namespace(output="text", pre=False))
+    assert "warning: metallb-py is not installed" in capsys.readouterr().err

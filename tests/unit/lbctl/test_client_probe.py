@@ -8,7 +8,7 @@ from ipaddress import ip_address
 import pytest
 
 from lbctl.__main__ import main
-from lbctl.client_probe.model import Datagrams, Observation, Outcome
+from lbctl.client_probe.model import Datagrams, Neighbor, Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import CONNECTIONS_MAX, connect, observe
 from lbctl.client_probe.target import Port, Target
 from lbctl.client_probe.verdict import judge
@@ -18,6 +18,15 @@ from lbctl.client_probe.verdict import judge
 def test_one_dead_endpoint_is_missed_at_most_once_in_a_thousand_probes(endpoints):
     connections = min(Port(paths=endpoints).connections, CONNECTIONS_MAX)
     assert (1 - 1 / endpoints) ** connections <= 0.001
+
+
+@pytest.mark.parametrize(("second", "blames_the_pool"), [("mac-n2", False), ("nas", True)])
+def test_only_a_foreign_host_is_a_reason_to_change_the_pool(second, blames_the_pool):
+    address = ip_address("192.0.2.10")
+    seen = Observation(address, Route(Path.ON_LINK, "eth0"), Neighbor("mac-n1", "REACHABLE"), ("mac-n1", second))
+    target = Target(address, owner="n1", nodes_by_mac={"mac-n1": "n1", "mac-n2": "n2"})
+    (finding,) = judge(seen, target).findings
+    assert ("or from the pool" in finding.remedy) == blames_the_pool
 
 
 def test_probe_reports_reaching_its_limit():

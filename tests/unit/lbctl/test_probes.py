@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from config.networks import NETWORKS
+from lbctl.analysis.checks import CheckResult
+from lbctl.analysis.findings import Finding
 from lbctl.analysis.probes import MAX_TARGETS, Probe, evaluate, plan
+from lbctl.commands import doctor
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_service, an_object, announced, endpoints
 from tests.support.lbctl.statuses import speaker
@@ -103,6 +106,19 @@ def test_a_timeout_is_unknown_unless_the_probing_node_is_known_to_get_replies() 
 
 def test_the_only_node_with_endpoints_probes_only_if_no_other_can() -> None:
     assert asked_for(a_cluster(a_service(), announced("n1"), endpoints("web", "n2"))).keys() == {"n3"}
+
+
+@pytest.mark.parametrize(("node", "blames_the_pool"), [("n3", False), (None, True)])
+def test_only_a_foreign_host_is_a_reason_to_change_the_pool(node: str | None, *, blames_the_pool: bool) -> None:
+    answer = {"replies": [RIGHT, reply(STRANGER) | {"node": node}], "all_known": True, "connection": None}
+    (finding,) = evaluate(a_cluster(), [("n2", ASKED, answer)]).findings
+    assert ("or from the pool" in finding.remedy) == blames_the_pool
+
+
+def test_doctor_sends_a_refused_connection_on_to_explain(capsys: pytest.CaptureFixture[str]) -> None:
+    refused = CheckResult("services", "ports accept connections", findings=(Finding("LB072", "refused"),))
+    doctor.render(a_cluster(), "text", before=False, probe_results=[refused])
+    assert "`lbctl explain NAMESPACE/NAME`" in capsys.readouterr().out
 
 
 def test_owner_mac_falls_back_to_its_status() -> None:
