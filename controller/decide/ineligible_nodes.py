@@ -28,7 +28,7 @@ _TEXTS: Final = {
     Obstacle.NOT_SELECTED: "not selected by any advertisement's nodeSelectors",
     Obstacle.ADDRESS_OF_NODE: "the IP is another Node's own address",
     Obstacle.NO_LOCAL_ENDPOINT: "no ready local endpoint, which externalTrafficPolicy: Local requires",
-    None: "eligible according to the API server (see the speaker's log)",
+    None: "eligible, but its speaker does not announce the IP (see any announceFailed Event, or its log)",
 }
 
 

@@ -32,7 +32,7 @@ def test_each_reason_has_its_nodes() -> None:
         "n1: excluded from load balancing by a label",
         "n2, n3: not selected by any advertisement's nodeSelectors",
         "n4: no ready local endpoint, which externalTrafficPolicy: Local requires",
-        "n5: eligible according to the API server (see the speaker's log)",
+        "n5: eligible, but its speaker does not announce the IP (see any announceFailed Event, or its log)",
     ]
 
 
