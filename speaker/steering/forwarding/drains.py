@@ -53,12 +53,16 @@ class Drain:
     connections: int | None = None
     """As it has last reported."""
     has_unreliable_link: bool = False
-    """As it has last reported. That outlasts the report itself, which goes when the node is lost."""
     fault: DrainFault | None = None
     fault_at: float = math.inf
     udp_until: float = math.inf
     tcp_until: float = math.inf
     """Until when a node with a fault gets packets. UDP may end earlier, because new flows go round the ring too."""
+
+    def follow_link(self, fault: DrainFault | None, *, reported_unreliable: bool) -> None:
+        """Record the node's report about its link. A lost node reports nothing, so its last report holds."""
+        stays_unreliable = self.has_unreliable_link and fault is DrainFault.LOST
+        self.has_unreliable_link = stays_unreliable or reported_unreliable
 
     def follow_fault(self, fault: DrainFault | None, silent_at: float, grace_s: float, now: float) -> bool:
         """Record the node's present fault, and since when its host is silent. Return whether the fault is new."""

@@ -240,8 +240,7 @@ class Placement:
             for node, drain in rings.drains.items():
                 shares = self.shares.get(address)
                 fault = None if cut_off else peers.fault(node, address, shares)
-                stays_unreliable = drain.has_unreliable_link and fault is DrainFault.LOST
-                drain.has_unreliable_link = stays_unreliable or peers.has_unreliable_link(node, address)
+                drain.follow_link(fault, reported_unreliable=peers.has_unreliable_link(node, address))
                 grace_s = peers.grace_s(node, fault, shares)
                 if drain.follow_fault(fault, peers.table[node].silent_at, grace_s, now):
                     with_new_fault.add(address)
