@@ -280,12 +280,12 @@ def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Ite
             expected.append(reply)
         else:
             unexpected.append(reply)
+    only_nodes = all(reply.get("node") for reply in unexpected)
+    advice = ANOTHER_NODE_ANSWERS if only_nodes else ""
     for reply in unexpected:
         who = f"node {reply['node']} ({reply['mac']})" if reply.get("node") else f"a foreign host with MAC {reply['mac']}"
         text = f"{about} is announced by node {owner}, but {who} replies {'too' if expected else 'instead'}"
         proxied = not expected and not reply.get("node") and _said(result) == "accepted"
-        only_nodes = all(other.get("node") for other in unexpected)
-        advice = ANOTHER_NODE_ANSWERS if only_nodes else ""
         yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advice, advisory=proxied)
     if _said(result) == "refused" and not unexpected:
         yield Finding("LB072", f"{about} port {probe.port} refuses connections (tested from node {node})", port=probe.name)
