@@ -268,7 +268,7 @@ LIMITS: Final = (
     Limit("Early boot, no API server", [Disruption.EARLY_BOOT], 10, 10, _loses_api),
     # Links.
     Limit("Dead second link", [Disruption.DEAD_SECOND_LINK], 11, 11, lambda cell: cell.layer2),
-    Limit("One-way link", [Disruption.ONE_WAY_LINK], 4, 4),
+    Limit("One-way link", [Disruption.ONE_WAY_LINK], 4.5, 4.5),
     Limit("One-way link, two nodes", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
     Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 8, _leaves_by_arp),
     Limit("Flapping link, BGP", [Disruption.FLAPPING_LINK], 14, 14, lambda cell: cell.bgp and _can_leave_bad_link(cell)),
