@@ -123,7 +123,7 @@ class Steering:
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of these IPs."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self._forwarder.announcing(addresses, self._now())
+            self._forwarder.announcing(addresses, self._now(), cut_off=self._is_cut_off())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:

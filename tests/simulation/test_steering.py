@@ -15,6 +15,8 @@ from tests.support.simulated_cluster.story import Ip, Layout, ReplaceSpeaker, St
 
 SEEDS = range(6 if LONG else 1)
 """A seed also sets the number of nodes, from 2 to 4."""
+TWO_NODES = 2
+"""A seed."""
 each_cluster = pytest.mark.parametrize(("seed", "direct"), [(seed, direct) for seed in SEEDS for direct in (False, True)])
 
 
@@ -203,6 +205,45 @@ def test_a_switch_reboot_while_a_node_drains_breaks_nothing(drained, direct):
         assert not connections.reset
 
     simulate(script, direct=direct)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_udp_flows_that_began_while_a_node_had_no_carrier_survive_its_return(seed):
+    async def script(controls, owners, _connections):
+        node = controls.chance.choice(controls.nodes)
+        unplugged = controls.world.spawn(controls.unplug(node, 6, *node.networks))
+        await asyncio.sleep(5)
+        assert owners.current != owners.home
+        flows = Connections(controls, protocol="udp")
+        flows.connect()
+        assert not flows.unanswered
+
+        await unplugged
+        await asyncio.sleep(0.001)  # Its speaker has seen the carrier, but has yet to rejoin.
+        flows.send_on_all()
+        await asyncio.sleep(10)
+        assert owners.current == owners.home
+        assert not flows.reset
+
+    simulate(script, seed)
+
+
+def test_a_node_with_a_bouncing_link_takes_its_ip_back_from_a_dead_replacement():
+    async def script(controls, owners, _connections):
+        node, replacement = controls.nodes
+        service = next(service for service in controls.cluster.services if owners.home[service.addresses[0]] is node)
+        unplugged = controls.world.spawn(controls.unplug(node, 4, *node.networks))
+        await asyncio.sleep(3)
+        assert controls.stage.clients.first_hops(service, service.addresses[0]) == [replacement]
+        controls.cluster.power_off(replacement)
+
+        await unplugged
+        for _ in range(3):
+            await asyncio.sleep(0.7)
+            await controls.unplug(node, 0.4, *node.networks)
+        assert controls.stage.clients.first_hops(service, service.addresses[0]) == [node]
+
+    simulate(script, TWO_NODES)
 
 
 @pytest.mark.parametrize("paused", ["n2", "n3"])

@@ -165,11 +165,17 @@ class Forwarder:
 
     # Layer 2, probes and the kernel
 
-    def announcing(self, addresses: Collection[IPAddress], now: float) -> None:
-        """Prepare to announce these IPs again. Another node may have had them without this one noticing."""
+    def announcing(self, addresses: Collection[IPAddress], now: float, *, cut_off: bool = False) -> None:
+        """Prepare to announce these IPs again. Another node may have had them without this one noticing.
+
+        A node that is `cut_off` gets its link back before it rejoins. UDP passes a guess by, so it waits for the answers even then.
+        """
         self._guess_replacements(addresses, now)
         for address in filter(self.placement.needs_rules, addresses):
             self.holds.hold(address, now)
+            if cut_off:
+                for node in self.placement.rings[address].guesses:
+                    self.questions.ask_on_rejoin(node, address, now)
 
     def claimed(self, address: IPAddress, node: NodeName, now: float) -> None:
         """Record that another speaker has announced an IP of this node."""
@@ -322,6 +328,8 @@ class Forwarder:
         is_alone = self._peers.table.is_alone()
         if is_alone and not self._was_alone:  # On its return, this node may get packets before it can ask.
             self._guess_replacements([*self._plan.layer2(), *placement.shares], now)
+        if not is_alone:
+            self.questions.rejoined()
         self._was_alone = is_alone
 
         if self._comebacks.until:

@@ -24,6 +24,8 @@ REPEAT_S: Final = 0.5
 class _Question:
     until: float
     is_survey: bool
+    awaits_rejoin: bool = False
+    """Whether it stays open although its node is no member."""
     unanswered: set[IPAddress] = field(default_factory=set)
     unsent: set[IPAddress] = field(default_factory=set)
 
@@ -37,6 +39,7 @@ class Questions:
         self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
         """All that was asked since no question was open. Nodes name each other, so the asking would otherwise never end."""
         self._repeat_at = 0.0
+        self._rejoin_by: float | None = None
 
     @property
     def awaited(self) -> Collection[NodeName]:
@@ -58,6 +61,21 @@ class Questions:
         question.unsent.update(addresses)
         self._asked[node].update(addresses)
 
+    def ask_on_rejoin(self, node: NodeName, address: IPAddress, now: float) -> None:
+        """Ask a node that this one has lost while it was cut off itself.
+
+        The node may really be dead. So there is only one wait until rejoined(), or a bouncing link would renew it for ever.
+        """
+        if self._rejoin_by is None:
+            self._rejoin_by = now + WAIT_S
+        if now < self._rejoin_by:
+            self.ask(node, [address], self._rejoin_by)
+            self._open[node].awaits_rejoin = True
+
+    def rejoined(self) -> None:
+        """Take note that this node hears another."""
+        self._rejoin_by = None
+
     def answered(self, answer: RingAnswer) -> dict[NodeName, set[IPAddress]]:
         """Record an answer. If it was awaited, return whom to ask next about which IPs."""
         if answer.node not in self._open:
@@ -76,7 +94,8 @@ class Questions:
             due = question.unsent
             question.unsent = set()
             is_overdue = now >= min(question.until, give_up_at)
-            if is_overdue or not question.unanswered or node not in members:
+            has_left = node not in members and not question.awaits_rejoin
+            if is_overdue or not question.unanswered or has_left:
                 del self._open[node]
             elif repeats:
                 due = question.unanswered

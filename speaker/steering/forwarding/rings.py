@@ -55,6 +55,11 @@ class Rings:
         return bool(self.drains) or self.own_drain is not None
 
     @property
+    def guesses(self) -> list[NodeName]:
+        """The other nodes that are only guessed to drain."""
+        return [node for node, drain in self.drains.items() if drain.is_guess]
+
+    @property
     def has_known_drain(self) -> bool:
         """Whether another node drains that is more than a guess."""
         return any(not drain.is_guess for drain in self.drains.values())

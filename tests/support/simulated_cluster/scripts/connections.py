@@ -1,4 +1,4 @@
-"""TCP connections that a script opens and closes. Their packets pass the speakers' nftables rules.
+"""TCP connections or UDP flows that a script opens and closes. Their packets pass the speakers' nftables rules.
 
 Each is served by the Pod on the node that lets it in, so that only steering decides its fate.
 """
@@ -34,12 +34,13 @@ class Connections:
     With `sprays`, a router chooses a next hop for every packet, and otherwise by the client's port.
     """
 
-    def __init__(self, controls: Controls, *, sprays: bool = False) -> None:
+    def __init__(self, controls: Controls, *, sprays: bool = False, protocol: str = "tcp") -> None:
         self.sprays = sprays
         self.open: dict[Packet, Node] = {}
         self.reset: list[Reset] = []
         self.unanswered = 0
         """How many attempts to connect have reached no node."""
+        self._protocol = protocol
         self._controls = controls
         self._cluster = controls.cluster
         self._world = controls.world
@@ -103,7 +104,8 @@ class Connections:
         self.open.pop(packet).conntrack.pop(packet, None)
 
     def _new_packet(self, service: Service) -> Packet:
-        return Packet(Flow("tcp", "ESTABLISHED", CLIENT, next(self._ports), service.addresses[0], service.port))
+        state = "ESTABLISHED" if self._protocol == "tcp" else ""
+        return Packet(Flow(self._protocol, state, CLIENT, next(self._ports), service.addresses[0], service.port))
 
     def _send(self, packet: Packet, flag: str) -> Node | None:
         """Return the node that lets a packet in; None if it is lost."""
@@ -117,5 +119,6 @@ class Connections:
         else:
             first = first_hops[flow.bucket(by_client=False) % len(first_hops)]
         client = self._cluster.switch.outsiders["client"]
-        trip = self._cluster.packet_path.forward(packet.reset(flag), client, first, service.pool.network)
+        sent = packet.reset(flag if flow.protocol == "tcp" else "")
+        trip = self._cluster.packet_path.forward(sent, client, first, service.pool.network)
         return None if trip.loss else trip.nodes[-1]
