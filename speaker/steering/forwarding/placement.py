@@ -23,7 +23,7 @@ from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
 from speaker.decide.shares import Shares
 from speaker.steering.forwarding.delays import Delays
-from speaker.steering.forwarding.drains import CATCH_UP_S, DIRECT_RETURN_IDLE_S, IDLE_S, DrainFault
+from speaker.steering.forwarding.drains import CATCH_UP_S, DIRECT_RETURN_IDLE_S, IDLE_S
 from speaker.steering.forwarding.messages import RingAnswer, RingQuery
 from speaker.steering.forwarding.orders import Counted
 from speaker.steering.forwarding.owners import Owners
