@@ -63,7 +63,8 @@ class Workstation:
     """Runs a user's commands in the clone."""
 
     def __init__(self, environment: dict[str, str]) -> None:
-        self._environment = environment
+        # The tests may run under make. A user's make is no sub-make, and prints no directories.
+        self._environment = {name: value for name, value in environment.items() if name not in {"MAKELEVEL", "MAKEFLAGS"}}
 
     def shell(self, script: str) -> str:
         done = subprocess.run(
