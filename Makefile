@@ -89,7 +89,7 @@ simulate: set-up-python  ### fresh stories in the simulated cluster, on all core
 loss-budget: set-up-python  ### compare the losses of a fixed set of simulated stories with their baseline; needs no root
 	@$(PYTHON) -m tests.simulation.cluster budget
 
-test-all: set-up-tests  ## everything, in two hours or more: the real cluster with the oldest Kubernetes and with nftables, then test-long, loss-budget and test-lowest
+test-all: set-up-tests  ## everything, in more than three hours: the real cluster with the oldest Kubernetes and with nftables, then test-long, loss-budget and test-lowest
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long loss-budget test-lowest
 
 test-long: set-up-tests  ### test and test-system with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
