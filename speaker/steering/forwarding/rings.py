@@ -180,9 +180,8 @@ class Rings:
 
     def remove_guesses(self, now: float) -> None:
         """Take out the nodes that are not known to drain."""
-        for node, drain in list(self.drains.items()):
-            if drain.is_guess:
-                self.remove(node, ALL, now)
+        for node in self.guesses:
+            self.remove(node, ALL, now)
 
     def answered(self, node: NodeName, buckets: BucketSet, connections: int | None, now: float) -> None:
         """Record that a node is in the rings of exactly these buckets."""
@@ -239,7 +238,7 @@ class Rings:
         if len(ring) <= RING_MAX:
             return ring
         droppable = [node for node in ring[2:] if node != self._me]
-        guesses = [node for node in droppable if node in self.drains and self.drains[node].is_guess]
+        guesses = [node for node in droppable if node in self.guesses]
         dropped = (guesses or droppable)[-1]
         return _without(dropped, ring)
 
