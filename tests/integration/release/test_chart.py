@@ -151,7 +151,7 @@ def test_every_value_has_an_effect() -> None:
     need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
     without = everything | need_memberlist
     current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
-    tested_elsewhere = {"frr-k8s", "confirm", "recommended", "cipherSuites", "layer2", "webhookSecret", "webhookCA"}
+    tested_elsewhere = {"frr-k8s", "confirm", "keep", "recommended", "cipherSuites", "layer2", "webhookSecret", "webhookCA"}
     del current["speaker", "bgpResources"], current["speaker", "frr", "resources"]  # There is no BGP container here.
     changed = {
         path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
