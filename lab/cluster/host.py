@@ -50,8 +50,8 @@ class Host:
             "setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc",
             "sh", str(_INIT), self.name, str(self._paths.binaries), str(self._paths.logs),
         ]  # fmt: skip
-        # Linux's autogroups share the CPU among sessions. On a busy machine, one share does not start three control planes in time.
-        is_stacked = self.is_node and (self.disk / "services" / "kube-apiserver").exists()
+        # Linux's autogroups share the CPU among sessions, and every container has its own.
+        # With one share for all hosts, kube-proxy falls seconds behind the Pods on a busy machine.
         with (self._paths.logs / f"{self.name}-init.log").open("ab") as log:
             self._process = subprocess.Popen(
                 netns.enter(self._netns, command),
@@ -59,7 +59,7 @@ class Host:
                 env=_ENVIRONMENT,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                start_new_session=is_stacked,
+                start_new_session=True,
             )
         self.booted_at = time.monotonic()
         (self.disk / "pid").write_text(str(self._process.pid))
