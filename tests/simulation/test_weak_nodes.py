@@ -287,7 +287,7 @@ def test_a_lossy_node_gives_up_its_ips_until_it_is_repaired(size, sending, recei
 @pytest.mark.parametrize(
     ("size", "lossy", "share", "gateway", "reporting"),
     [
-        (3, 1, 0.02, True, set()),
+        (3, 1, 0.01, True, set()),
         (3, 3, 0.2, True, {"n1", "n2", "n3"}),
         (3, 3, 0.2, False, {"n1", "n2", "n3"}),
         (2, 1, 0.2, False, {"n1", "n2"}),
@@ -304,6 +304,19 @@ def test_loss_without_evidence_against_a_node_moves_nothing(size, lossy, share, 
         assert owners.moves == []
 
     simulate(script, size, recommended=recommended, gateway=gateway)
+
+
+@both_installs
+def test_the_highest_tolerated_loss_moves_nothing(recommended):
+    """It may be reported: in about one minute of a hundred, chance doubles the share of lost pings."""
+
+    async def script(controls, owners):
+        set_loss(controls, [controls.node("n1")], 0.02)
+        await asyncio.sleep(60)
+        assert ever_ranked_last(controls) == set()
+        assert owners.moves == []
+
+    simulate(script, recommended=recommended)
 
 
 @both_installs
