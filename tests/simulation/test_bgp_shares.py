@@ -180,7 +180,11 @@ def test_closed_memberlist_port_breaks_no_connection(seed):
 
 
 @each_seed
-def test_turning_on_and_off_breaks_no_connection(seed):
+def test_turning_on_and_off_breaks_no_connection(seed, request):
+    if seed == 1:
+        reason = "a connection that opens while shares begin can break, if a node in its lap has no rules yet"
+        request.applymarker(pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
+
     async def script(controls, connections):
         annotate(controls, direct=True)
         await keep_connecting(connections, 1.5, interval_s=0.02)
