@@ -170,6 +170,7 @@ async def test_while_the_api_server_is_away_addresses_are_answered_and_taken_ove
         address = await stage.address_of("kept")
         owner = await stage.settled_owner(f"{NAMESPACE}/kept")
         await good_answers(stage, address)
+        await stage.until_proxied("kept")
         lab.command("api", "stop")
         ask(lab, address)
         await good_answers(stage, address)
