@@ -45,23 +45,23 @@ class DecisionListener(Protocol):
     """Receives decisions and problems."""
 
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
-        """A Service was decided, perhaps with the same result."""
+        """Handle a Service's new BGP decision, which may equal the previous one."""
         ...
 
     def peers(self, service: ServiceKey, peers: Sequence[PeerName]) -> None:
-        """The peers that get the routes of a Service may have changed."""
+        """Handle a possible change of the peers that get a Service's routes."""
         ...
 
     def complete(self) -> None:
-        """All initial routes are in the table: every Service has been decided, and none is delayed."""
+        """Handle the end of start-up: every Service has been decided, and the initial routes are in the table."""
         ...
 
     def problems(self, problems: Sequence[Problem]) -> None:
-        """The problems of peers on this node have changed."""
+        """Handle a change of the BGPPeers' problems on this node."""
         ...
 
     def too_many_routes(self, routes: int) -> None:
-        """All sessions together have too many routes for the memory of this node."""
+        """Report that all sessions together have too many routes for the memory of this node."""
         ...
 
 
@@ -75,7 +75,7 @@ class RouteGate(Protocol):
         ...
 
     def forget(self, key: ServiceKey) -> None:
-        """A Service was deleted."""
+        """Drop the state of a deleted Service."""
         ...
 
 
@@ -120,7 +120,7 @@ class _InitialRoutes:
             self.delayed.add(key)
 
     def stop_adding(self) -> None:
-        """Call this once every Service has been decided. From then on, `delayed` only shrinks."""
+        """Close the set of initial routes, once every Service has been decided. From then on, `delayed` only shrinks."""
         self._starting_up = False
 
 

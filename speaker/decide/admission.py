@@ -87,7 +87,7 @@ class Answer(IntEnum):
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The result for one IP. At `wake_at` it may change although no fact has."""
+    """The admission decision for one IP, with its reason. At `wake_at` it may change although no fact has."""
 
     answer: Answer
     reason: Reason
@@ -148,8 +148,9 @@ def _won_election(ip: IPAddress, elections: Sequence[Decision]) -> Decision | No
 
 
 def _is_in_outage_grace(facts: Facts, now: float) -> bool:
-    """After a long outage, Kubernetes calls running Pods not ready until their kubelets report.
+    """Return whether this node announces the IP, and the grace period after a network outage still lasts.
 
+    After a long outage, Kubernetes calls running Pods not ready until their kubelets report.
     No other node would take the IP then, so the node that has it keeps it.
     """
     return facts.answering and now < facts.outage_grace_until
@@ -170,7 +171,9 @@ def _kept_after_outage(facts: Facts) -> Verdict:
 
 
 def _wait_for_members(ip: IPAddress, world: World) -> Verdict | None:
-    """A speaker that does not see the others wins every election, which proves nothing.
+    """Return a refusal if this speaker has not joined memberlist, or is isolated and did not have the IP; otherwise None.
+
+    A speaker that does not see the others wins every election, which proves nothing.
 
     `join_wait` says why it has not joined them yet, and `isolation` why it suspects a network partition.
     Both are normally empty.
@@ -191,7 +194,10 @@ def _refuse_gateway(ip: IPAddress, world: World) -> Verdict | None:
 
 
 def _avoid_split_brain(ip: IPAddress, facts: Facts) -> Verdict | None:
-    """Speakers that cannot join each other hold separate elections, so one of the others may have the IP."""
+    """Return a verdict that delays the announcement, unless a probe has shown that nobody answers for the IP.
+
+    Speakers that cannot join each other hold separate elections, so one of the others may have the IP.
+    """
     result = facts.split_brain_probe
     if result is ProbeState.FREE:
         return None
@@ -212,8 +218,9 @@ def _avoid_conflict(ip: IPAddress, world: World, facts: Facts) -> Verdict | None
 
 
 def _wait_for_proxy(ip: IPAddress, world: World, facts: Facts, now: float) -> Verdict | None:
-    """kube-proxy drops a Local Service's packets until it has programmed the node's new endpoint.
+    """Return a verdict that delays the announcement until kube-proxy is ready; None if no wait is needed.
 
+    kube-proxy drops a Local Service's packets until it has programmed the node's new endpoint.
     Waiting for that helps only while another node serves the IP.
     """
     if facts.answering or now >= facts.wait_for_proxy_until:
@@ -225,7 +232,10 @@ def _wait_for_proxy(ip: IPAddress, world: World, facts: Facts, now: float) -> Ve
 
 
 def _wait_for_rules(ip: IPAddress, world: World, facts: Facts, now: float) -> Verdict | None:
-    """Without its traffic steering rules, a node would reset the connections that other nodes serve."""
+    """Return a verdict that delays the announcement until the forwarding rules are loaded; None if no wait is needed.
+
+    Without its traffic steering rules, a node would reset the connections that other nodes serve.
+    """
     if now >= facts.wait_for_rules_until:
         return None
     detail = f"{world.me} is loading the nftables rules for {ip}"

@@ -23,7 +23,10 @@ TOUCHED_MAX: Final = 32
 
 
 class NodeChanges(msgspec.Struct, frozen=True):
-    """`lost` nodes are no longer candidates. `touched` ones may rank differently. With `everything`, any decision may change."""
+    """The nodes that differ between two states of the cluster.
+
+    `lost` nodes are no longer candidates. `touched` ones may rank differently. With `everything`, any decision may change.
+    """
 
     lost: frozenset[NodeName] = frozenset()
     touched: frozenset[NodeName] = frozenset()
@@ -97,7 +100,7 @@ def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
 
 
 def _sessions(cluster: Cluster) -> set[tuple[NodeName, object]]:
-    """Return all that tells which routers have the routes of each node."""
+    """Return each node's BGP session state in a comparable form, to detect changes."""
     if not cluster.config.bgp_advertisements:
         return set()
     return {(node, session_facts(health)) for node, health in cluster.health.items()}

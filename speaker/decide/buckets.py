@@ -57,7 +57,7 @@ _Weights: TypeAlias = tuple[tuple[NodeName, int], ...]
 
 
 def assign(weights: Mapping[NodeName, int], absent: Mapping[NodeName, int] | None = None, *, even: bool = True) -> Assignment:
-    """Return the same assignment on every speaker, by weighted rendezvous hashing with bounded shares.
+    """Assign the buckets to nodes by weighted rendezvous hashing with bounded shares. All speakers get the same result.
 
     When the weights change, the bounds also move a few buckets between the other nodes. A failover must not wait for that. So
     the `absent` nodes, which have endpoints but cannot serve, count at first, and then only their buckets are dealt again.

@@ -21,8 +21,9 @@ EVERY_RANGE: Final = 0
 
 
 class Evidence(msgspec.Struct, frozen=True, array_like=True):
-    """On the links of the `unproven` ranges the node's probes have failed or not passed yet.
+    """The results of a node's steering probes, as published to the other speakers.
 
+    On the links of the `unproven` ranges the node's probes have failed or not passed yet.
     On those of the `unnumbered` ranges it has found peers although it has no address. `unrouted` are the IP versions in which it
     cannot reply to a client behind a router.
     """

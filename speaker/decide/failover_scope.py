@@ -10,7 +10,7 @@ ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
 
 
 class Scope(StrEnum):
-    """The Services whose endpoints are marked."""
+    """Which Services fast failover covers: only LoadBalancer Services, or all."""
 
     LOAD_BALANCER = "LoadBalancer"
     ALL = "All"

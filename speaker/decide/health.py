@@ -118,7 +118,10 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
 
     @property
     def penalty(self) -> Penalty:
-        """A node that probably still forwards is better than one that does not."""
+        """The election penalty for this fault: DEGRADED or BROKEN.
+
+        A node that probably still forwards is better than one that does not.
+        """
         forwards = self.recovering or self.check in {Check.NODE_DRAINING, Check.KUBE_PROXY_FAILING}
         return Penalty.DEGRADED if forwards else Penalty.BROKEN
 

@@ -60,7 +60,7 @@ def keepers(
 
 
 def layer2_keepers(group: Group, world: World) -> frozenset[NodeName]:
-    """Return keepers() for layer 2. It is a NodeRule."""
+    """Return the nodes in maintenance that keep a group's layer 2 IPs. It is a NodeRule."""
     addresses = {address for service in group.services if service.ready for address in service.addresses}
 
     def may_announce(service: Service, node: NodeName) -> bool:
@@ -73,7 +73,7 @@ def layer2_keepers(group: Group, world: World) -> frozenset[NodeName]:
 
 
 def with_keepers(service: Service, world: World, rule: sharing.NodeRule) -> Service:
-    """Return the Service with `kept_by`, by a protocol's rule."""
+    """Return the Service with `kept_by` set to the nodes that keep announcing it in maintenance, as `rule` chooses them."""
     if not election.cluster_index(world.cluster).in_maintenance:
         return service
     group = sharing.linked_group(service, world)

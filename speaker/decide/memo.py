@@ -20,7 +20,7 @@ _TABLES: Final = WeakKeyDictionary[World, defaultdict[Hashable, dict[Any, Any]]]
 
 
 def table(owner: Hashable, world: World) -> dict[Any, Any]:
-    """Return the owner's dictionary for this World, at first empty. Neither it nor the owner may refer to the World."""
+    """Return the cache that `owner` has for this World, at first empty. Neither it nor the owner may refer to the World."""
     tables = _TABLES.get(world)
     if tables is None:
         tables = _TABLES[world] = defaultdict(dict)

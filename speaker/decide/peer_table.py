@@ -64,7 +64,10 @@ class SpeakerState(Enum):
 
 
 class Host(Enum):
-    """A node's host. With fast failover or traffic steering, it is watched once its speaker is suspected or gone."""
+    """Whether a node's host answers probes.
+
+    With fast failover or traffic steering, it is probed once its speaker is suspected or gone.
+    """
 
     UNWATCHED = auto()
     PROBING = auto()
@@ -76,7 +79,10 @@ class Host(Enum):
 
 
 class PodSign(Enum):
-    """What a speaker's Pod tells about its going. Each change of SpeakerState sets it, by _pod_sign()."""
+    """What the Pod of a departed speaker shows: that it is still ready, or has crashed.
+
+    Each change of SpeakerState sets it, by _pod_sign().
+    """
 
     NONE = auto()
     STILL_READY = auto()
@@ -86,7 +92,7 @@ class PodSign(Enum):
 
 
 class Routes(Enum):
-    """A node's routes in a BGP router."""
+    """Whether a BGP router has a node's routes, and how that is known."""
 
     LIVE = auto()
     """The node reports an established session."""
@@ -166,7 +172,7 @@ _HOST_ANSWERED_S: Final = 9.0
 
 @dataclass(slots=True)
 class Row:
-    """One node. Only the PeerTable changes it. A time is infinite while it does not apply."""
+    """The state of one node's speaker and host. Only the PeerTable changes it. A time is infinite while it does not apply."""
 
     # The states, which follow the transitions above.
     speaker: SpeakerState
@@ -194,7 +200,9 @@ class Row:
 
 
 class PeerTable:
-    """Has a Row for each node, as `table[node]`. Call tick() after a change of the members or their Pods, and at `wake_at`.
+    """The state of every other node, as a Row in `table[node]`.
+
+    Call tick() after a change of the members or their Pods, and at `wake_at`.
 
     `ready_pods` returns the other nodes whose speaker Pod is ready.
     """
@@ -262,7 +270,10 @@ class PeerTable:
         self._store(node, row)
 
     def follow_cluster(self, cluster: Cluster) -> None:
-        """Take each snapshot that elections use. Its members include the nodes that have a stand-in."""
+        """Store the snapshot that elections use, and record which nodes have left during maintenance.
+
+        Its members include the nodes that have a stand-in.
+        """
         before = self._cluster
         self._cluster = cluster
         if cluster.members is None or before.members is None or cluster.members is before.members:
@@ -292,7 +303,7 @@ class PeerTable:
                 self._remember_sessions(node, reported)
 
     def tick(self, now: float) -> bool:
-        """Follow the time and the Pods; return whether may_advertise(), `crashed` or `confirmed_deaths` has changed."""
+        """Apply timeouts and Pod changes; return whether may_advertise(), `crashed` or `confirmed_deaths` has changed."""
         before = (self._presumed, self.crashed, self.confirmed_deaths)
         self._follow_pods(now)
         self._presume_routes(now)
@@ -430,7 +441,9 @@ class PeerTable:
                 self.confirmed_deaths += 1
 
     def _presume_routes(self, now: float) -> None:
-        """BGP does not depend on memberlist. A DEAD speaker whose Pod stays ready is taken for three things in turn.
+        """Recompute which nodes outside memberlist are presumed to advertise BGP routes still.
+
+        BGP does not depend on memberlist. A DEAD speaker whose Pod stays ready is taken for three things in turn.
 
         1. Paused, for PATIENCE_S.
         2. Dead, until Kubernetes should have noticed that too.

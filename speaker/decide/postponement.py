@@ -58,6 +58,9 @@ def _limit_by_endpoints_s(group: Group, world: World, owner: NodeName, winner: N
 
 
 def postponed(previous: Decision, election: Decision) -> Decision:
-    """Return the previous election, which may be that of another Service on the IP, in place of the new one."""
+    """Return the previous election result as this Service's decision, while the new winner has no speaker.
+
+    The previous result may be that of another Service on the IP.
+    """
     detail = f"{previous.winner} keeps it until {election.winner} has a speaker again"
     return replace(previous, service=election.service, detail=detail)

@@ -68,7 +68,7 @@ class Shares(msgspec.Struct, frozen=True):
 
 
 def invalid_value(service: Service) -> str:
-    """Return the obstacle of a Service whose annotation is neither "true" nor "false"."""
+    """Return the error message for a direct server return annotation that is neither "true" nor "false"."""
     return f'the annotation {DIRECT_RETURN} is "{sanitize(service.direct_return)}"; set it to "true" or "false"'
 
 
@@ -92,7 +92,7 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
 
 
 def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
-    """Return the shares of an IP without an obstacle."""
+    """Return how a layer 2 IP's connections are divided among the nodes. Call it only if obstacle() finds none."""
     health = world.cluster.health
     fit = as_good_as(announcer, service, world)
     evidence = _evidence(world.cluster)

@@ -134,12 +134,15 @@ def _apply_rule(group: Group, world: World, rule: NodeRule) -> frozenset[NodeNam
 
 @lru_cache(maxsize=64)
 def _interned(nodes: frozenset[NodeName]) -> frozenset[NodeName]:
-    """Most groups have the same nodes, and there may be thousands of both."""
+    """Return one shared copy of equal sets of nodes, to save memory.
+
+    Most groups have the same nodes, and there may be thousands of both.
+    """
     return nodes
 
 
 def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
-    """The NodeRule of layer 2.
+    """Return the nodes that serve a group of Services best in layer 2. It is a NodeRule.
 
     Older speakers accept only a node that serves all Services with a candidate. Without one they announce nothing, so Services
     that allow different Pods need not wait for the new rules.
@@ -165,8 +168,9 @@ def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
 
 
 def _first_ips(services: tuple[Service, ...]) -> tuple[IPAddress, ...]:
-    """Put the IP first that alone decides the most IPs for older speakers, so that few move in an upgrade.
+    """Return the first IPs of a group's Services, starting with the one that the election hashes.
 
+    That is the one which alone decides the most IPs for older speakers, so that few move in an upgrade.
     Endpoints play no part in this choice, or a crashed Pod would move the IPs of other Services.
     """
     first_ip = services[0].addresses[0]

@@ -43,7 +43,10 @@ ProxyListener: TypeAlias = Callable[[Result, bool], None]
 
 
 class HealthChecker:
-    """Runs the checks. `proxy_known` is set after the first request to kube-proxy, `carrier_known` when no flap is pending."""
+    """Runs this node's health checks and data path probes.
+
+    `proxy_known` is set after the first request to kube-proxy, and `carrier_known` when no flap is pending.
+    """
 
     def __init__(
         self,
@@ -121,7 +124,7 @@ class HealthChecker:
             self._publish()
 
     def follow_gateways(self, states: gateways.States) -> None:
-        """Take the states of the L2Advertisements' gateways."""
+        """Publish the states of the L2Advertisements' gateways, and update the faults that follow from them."""
         before = self._gateways.failing
         published_by_others = [other.gateways for other in self._exchange.others()]
         self._gateways.update(states, published_by_others, self._loop.time())

@@ -20,7 +20,7 @@ WINDOW_S: Final = 60.0
 
 
 class FlapState(Enum):
-    """See the table above."""
+    """Whether a link is flapping. The module's docstring has the transitions."""
 
     STEADY = auto()
     WARNED = auto()
@@ -47,7 +47,7 @@ class Flaps:
         self._returned_at = now
 
     def update(self, now: float, *, down_since: float | None = None) -> None:
-        """Follow the time. `down_since` is the start of an outage that has not ended yet."""
+        """Recompute `state` and `wake_at`. `down_since` is the start of an outage that has not ended yet."""
         steady_at = self._returned_at + WINDOW_S
         is_down_again = down_since is not None and self._returned_at < down_since < steady_at
         if now < self._flapping_until:

@@ -46,7 +46,10 @@ def _node_state(node: objects.Node) -> tuple[bool, bool]:
 
 
 class ApiMembership:
-    """Takes the place of Membership. While the speakers are unknown or differ, every Node counts and health is ignored."""
+    """Derives the set of speakers from Pods and Nodes, in place of memberlist.
+
+    While the speakers are unknown or differ, every Node counts and health is ignored.
+    """
 
     def __init__(self, own: ObjectKey, pods: Store[objects.Pod], nodes: Store[objects.Node], dirty: asyncio.Event) -> None:
         self.speakers = Speakers(join_wait="waiting for the list of speaker Pods")

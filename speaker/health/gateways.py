@@ -32,7 +32,10 @@ def _id(fault: Fault) -> int:
 
 
 class GatewayFaults:
-    """Call update() about once a second. A fault stays in `failing` until the gateway is heard again."""
+    """Tracks the gateways that work for other nodes, but not for this one.
+
+    Call update() about once a second. A fault stays in `failing` until the gateway is heard again.
+    """
 
     def __init__(self) -> None:
         self.failing: frozenset[Fault] = frozenset()

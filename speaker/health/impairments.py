@@ -13,7 +13,7 @@ if TYPE_CHECKING:  # lbctl uses this module, and is packaged without memberlist.
 
 
 class ImpairmentKind(StrEnum):
-    """The reason in Events, the metric and /status."""
+    """The kind of an impairment, as named in Events, the metric and /status."""
 
     LINK_FLAPPING = "LinkFlapping"
     PACKET_LOSS = "PacketLoss"
@@ -21,7 +21,10 @@ class ImpairmentKind(StrEnum):
 
 
 class Impairment(NamedTuple):
-    """`ranks_last` says that clients are affected, and that the fault is known to be this node's."""
+    """A problem that makes this node unreliable, with its description and remedy.
+
+    `ranks_last` says that clients are affected, and that the fault is known to be this node's.
+    """
 
     detail: str
     remedy: str
@@ -38,7 +41,7 @@ UNLOCATED_FLAPPING = Impairment(
 
 
 def own_loss(share: float) -> Impairment:
-    """Describe the loss of requests to the witnesses."""
+    """Return the impairment for packet loss between this node and its gateway or BGP router."""
     detail = f"its gateway or BGP router leaves {100 * share:.0f} % of its requests unanswered, and answers other nodes"
     return Impairment(detail, _CHECK_OWN_LINK, ranks_last=True)
 

@@ -165,7 +165,7 @@ class ProxyCheck:
             self.failing = True
 
     def _await_start(self, result: Result, now: float, *, works_elsewhere: bool) -> None:
-        """Tell a kube-proxy that is starting from a node that has none."""
+        """Set the state of a kube-proxy that has not answered yet: STARTING within its start-up time, and otherwise UNKNOWN."""
         startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
         may_be_starting = result in {Result.REFUSED, Result.NOT_SYNCED}
         if may_be_starting and now - self._good_at < startup_s:

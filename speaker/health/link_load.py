@@ -30,7 +30,7 @@ class LinkLoad:
         self._last: _Reading | None = None
 
     def observe(self, counters: LinkCounters, now: float) -> None:
-        """Take the interface's counters."""
+        """Compute the traffic rate from new interface counters, and mark the link as busy if it is high."""
         last = self._last
         self._last = _Reading(now, counters)
         if last is None:

@@ -58,7 +58,7 @@ def _drawbacks(candidate: tuple[InterfaceAddress, Link]) -> tuple[bool, bool]:
 
 
 def macs(world: World, probed: Iterable[InterfaceAddress], own: Mapping[InterfaceAddress, Link]) -> Mapping[bytes, bytes]:
-    """Return NodeHealth.macs."""
+    """Return the MAC addresses to publish for this node's IPv4 addresses; none if all its uplinks have the same."""
     own_macs = {link.mac for link in _usable_uplinks(world)}
     if len(own_macs) <= 1:
         return {}

@@ -56,7 +56,7 @@ class SessionHistory:
         self._is_ready = False
 
     def predecessor(self) -> HealthReport | None:
-        """Return the previous speaker's report, as far as it binds this one."""
+        """Return the previous speaker's report, reduced to the sessions that this one must wait for; None once it is Ready."""
         report = self._last_report()
         if report is None or self._is_ready:
             return None

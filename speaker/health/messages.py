@@ -10,7 +10,7 @@ from speaker.health.tally import Tally
 
 
 class ProbeFailed(msgspec.Struct, frozen=True, tag="probe-failed/v1"):
-    """Probes through the recipient fail. `confirmed` says that they succeed through a third node.
+    """A report that probes through the recipient fail. `confirmed` says that they succeed through a third node.
 
     `until_passed` promises a ProbePassed. `narrowed` is the fault to publish if the evidence is about one IP only.
     """
@@ -46,7 +46,7 @@ class LinkQuery(msgspec.Struct, frozen=True, tag="link-query/v1"):
 
 
 class LinkReport(msgspec.Struct, frozen=True, tag="link-report/v1"):
-    """The sender's `tallies` by witness, and for how long it has had carrier and answers without a break."""
+    """The reply to a LinkQuery: the sender's loss counts by router, and for how long its carrier and replies have lasted."""
 
     tallies: dict[str, Tally]
     carrier_s: float
@@ -63,7 +63,10 @@ class Interface(msgspec.Struct, frozen=True):
 
 
 class StandInRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
-    """The sender's Pod is being replaced. The recipient accepts by publishing `stands_in_for`."""
+    """A request to answer ARP and NDP for the sender while its Pod is replaced.
+
+    The recipient accepts by publishing `stands_in_for`.
+    """
 
     interfaces: tuple[Interface, ...]
     services: frozenset[ServiceKey]
@@ -72,7 +75,7 @@ class StandInRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
 
 
 class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
-    """The sender cannot stand in."""
+    """The negative reply to a StandInRequest."""
 
 
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed

@@ -27,7 +27,9 @@ BGP_START_S: Final = 30.0
 
 
 class HealthMonitor:
-    """The reconcile loop calls sync(). `exchange` and `checks` are None without memberlist or node health.
+    """Publishes this node's health.
+
+    The reconcile loop calls sync(). `exchange` and `checks` are None without memberlist or node health.
 
     `on_snapshot` gets every snapshot before the checks do.
     """
@@ -116,7 +118,7 @@ class HealthMonitor:
             self._exchange.update(steers=steers, evidence=evidence)
 
     def follow_gateways(self, states: Mapping[Fault, GatewayState]) -> None:
-        """Take the states of the L2Advertisements' gateways, about once a second."""
+        """Pass the states of the L2Advertisements' gateways to the health checks. Called about once a second."""
         if self._checks is not None:
             self._checks.follow_gateways(states)
 

@@ -41,7 +41,7 @@ _LOSSES_TO_ASK: Final = 3
 
 
 class WitnessPace(Enum):
-    """See the table above. The value is the time between two requests, in seconds."""
+    """How often this node probes its routers, as the seconds between two requests."""
 
     RESTING = math.inf
     WATCHING = 0.5
@@ -55,7 +55,10 @@ class _Outage(NamedTuple):
 
 
 class OwnLink:
-    """Call update() after each input, and at wake_at()."""
+    """The state machine that detects flapping and packet loss on this node's link.
+
+    Call update() after each input, and at wake_at().
+    """
 
     def __init__(self, now: float) -> None:
         self.lost_share: float | None = None
@@ -84,7 +87,7 @@ class OwnLink:
     # When to ask the witnesses
 
     def start_watching(self, now: float) -> None:
-        """Take note that a member was missed, or has returned."""
+        """Probe the routers for the next WATCH_S, because a member was missed or has returned."""
         self._watch_until = now + WATCH_S
 
     def loses_pings(self, until: float) -> None:
@@ -96,7 +99,7 @@ class OwnLink:
         return max(self._loses_pings_until, self._count_for_others_until)
 
     def pace(self, now: float) -> WitnessPace:
-        """Return how often to ask."""
+        """Return how often the routers should be probed now."""
         if now < self._counts_until:
             return WitnessPace.COUNTING
         if now < self._watch_until or self.is_flapping:
@@ -106,7 +109,7 @@ class OwnLink:
     # This node's evidence
 
     def set_carrier(self, now: float, *, has_carrier: bool, patience_s: float) -> None:
-        """Follow the carrier. Its loss is an outage if it outlasts `patience_s`."""
+        """Record a change of carrier. Its loss is an outage if it outlasts `patience_s`."""
         if has_carrier == self._has_carrier:
             return
         if now >= self._carrier_outage_at:
@@ -125,7 +128,7 @@ class OwnLink:
     # The comparison with other nodes
 
     def take_query(self, now: float) -> LinkQuery | None:
-        """Return what to ask other nodes, if that is due."""
+        """Return a query for other nodes' link statistics, if one is due."""
         if now < self._query_at(now):
             return None
         self._queried_at = now
@@ -145,7 +148,7 @@ class OwnLink:
         return own.lost >= _LOSSES_TO_ASK and own.share > tally.TOLERATED
 
     def answer(self, query: LinkQuery, now: float) -> LinkReport:
-        """Tell another node how this one fares."""
+        """Return this node's link statistics in reply to another node's query."""
         if query.loses_pings:
             self._count_for_others_until = now + _COUNT_FOR_S
         tallies = self._log.tallies(since=now - query.window_s, with_busy=True)
@@ -154,7 +157,7 @@ class OwnLink:
         return LinkReport(tallies, carrier_s, answered_s)
 
     def reported(self, sender: NodeName, report: LinkReport, now: float) -> None:
-        """Take another node's answer."""
+        """Store another node's link report, and count the local outages that it did not share."""
         self._reports[sender] = (report, now)
         for outage in sorted(self._unconfirmed):
             if _was_spared(report, outage, now):
@@ -164,14 +167,20 @@ class OwnLink:
     # The verdicts
 
     def update(self, now: float, *, silence_counts: bool) -> None:
-        """Follow the inputs and the time. `silence_counts` says that speakers are missing too, so a silent witness may be an outage."""
+        """Expire old evidence, and reevaluate flapping and packet loss.
+
+        `silence_counts` says that speakers are missing too, so a silent router may mean an outage.
+        """
         self._unconfirmed = [outage for outage in self._unconfirmed if now < outage.ended_at + CONFIRM_S]
         self._reports = {node: (report, at) for node, (report, at) in self._reports.items() if now < at + _REPORT_LASTS_S}
         self._flaps.update(now, down_since=self._down_since(now, silence_counts=silence_counts))
         self._judge_loss(now)
 
     def _down_since(self, now: float, *, silence_counts: bool) -> float | None:
-        """No other node can confirm an outage while it lasts. But if all are in contact, it is the witness that has failed."""
+        """Return when the link's current outage began; None if there is none.
+
+        No other node can confirm an outage while it lasts. But if all are in contact, it is the witness that has failed.
+        """
         if now >= self._carrier_outage_at:
             return self._carrier_changed_at
         return self._log.silent_since if silence_counts else None
@@ -190,7 +199,7 @@ class OwnLink:
         return self._log.tallies(since=self._log.lossy_since(now))
 
     def _others_tallies(self, own: dict[str, Tally]) -> Iterator[Tally]:
-        """Yield the result of each node that is answered by all the witnesses with which this one has had losses."""
+        """Yield the loss counts of each other node that reaches all the routers to which this one has lost requests."""
         lossy_witnesses = {witness for witness, counted in own.items() if counted.lost}
         for report, _ in self._reports.values():
             if lossy_witnesses <= report.tallies.keys():

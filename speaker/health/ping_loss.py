@@ -1,4 +1,7 @@
-"""Follows the loss of memberlist's regular pings. That is a reason to ask the witnesses and to warn, but no evidence. Pure."""
+"""Tracks the loss of memberlist's regular pings. Pure.
+
+Such loss is a reason to probe the routers and to warn, but does not show whose link is bad.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class PingLoss:
         self._losses.append(event)
 
     def explained(self) -> None:
-        """Report none of the losses so far."""
+        """Discard the losses so far, because they have another known cause."""
         self._losses.clear()
 
     def share_to_report(self, now: float) -> float | None:

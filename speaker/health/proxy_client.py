@@ -76,7 +76,10 @@ class ProxyClient:
         return await self._get(str(address), port, "/healthz")
 
     async def _get_locally(self, port: int, path: str) -> Response | Result:
-        """k3s and RKE2 listen on ::1 if the node's first IP is IPv6."""
+        """Send an HTTP GET to 127.0.0.1, and to ::1 if that is refused.
+
+        k3s and RKE2 listen on ::1 if the node's first IP is IPv6.
+        """
         by_ipv4 = await self._get("127.0.0.1", port, path)
         if by_ipv4 is not Result.REFUSED:
             return by_ipv4

@@ -33,7 +33,10 @@ RETURN_S: Final = 1.0
 
 
 class Reliability:
-    """Keep `requests` running. Calls `on_change` when `impairments` has changed."""
+    """Detects this node's impairments: a flapping link, packet loss and CPU starvation.
+
+    Keep `requests` running. Calls `on_change` when `impairments` has changed.
+    """
 
     def __init__(
         self, exchange: HealthExchange, open_sockets: Callable[[], DataPathSockets], on_change: Callable[[], None]
@@ -65,7 +68,7 @@ class Reliability:
         return any(impairment.ranks_last for impairment in self.impairments.values())
 
     def follow(self, world: World, own: Mapping[InterfaceAddress, Link]) -> None:
-        """Follow the configuration and the interfaces. `own` has this node's address in each subnet."""
+        """Update the routers to probe and the carrier state from a snapshot. `own` has this node's address in each subnet."""
         networks = witnesses.client_networks(world, own)
         self.requests.witnesses = witnesses.choose(networks)
         dead_links = {link.name for link in world.links if not is_live(link)}
@@ -152,14 +155,20 @@ class Reliability:
             self._on_change()
 
     def _silence_counts(self, now: float) -> bool:
-        """A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards."""
+        """Return whether unanswered requests to the routers count as an outage of this node's link.
+
+        A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
+        """
         peers = self._membership.peers
         has_silent_members = bool(peers.members) and self._membership.is_cut_off(now)
         was_missing_members = peers.misses_members() or now < self._regained_at + RETURN_S
         return was_missing_members and not has_silent_members
 
     def _forget_explained_trouble(self, now: float) -> None:
-        """A node that is known to have a bad link is its likely cause. A starved speaker reads its replies too late."""
+        """Discard ping losses and lost contacts that have a known cause.
+
+        A node that is known to have a bad link is the likely cause. A starved speaker reads its replies too late.
+        """
         if now < self._starved_until:
             self._ping_loss.explained()
         reports = filter(None, self._exchange.reports.values())

@@ -55,7 +55,7 @@ def _read_node(written: Mapping[str, Any]) -> NodeHealth:
 
 
 def _read_restart(stand_in: NodeName | None) -> Restart:
-    """Of a restart, /status has only the stand-in."""
+    """Rebuild a Restart from the name of the stand-in, which is all that /status has of it."""
     return NO_RESTART if stand_in is None else Restart(Stopping.REPLACED, stand_in)
 
 

@@ -28,7 +28,10 @@ class _Result(NamedTuple):
 
 
 class WitnessLog:
-    """Times are those at which requests were sent."""
+    """A history of the ARP and NDP requests to this node's routers, and whether each was answered.
+
+    Times are those at which requests were sent.
+    """
 
     def __init__(self) -> None:
         self.answered_since = math.inf
@@ -50,7 +53,7 @@ class WitnessLog:
         return None
 
     def record(self, witness: IPAddress, at: float, *, answered: bool, counts_loss: bool, busy: bool) -> None:
-        """Record a request."""
+        """Record whether a router has answered a request, and update the loss and outage counts."""
         if counts_loss and witness in self._answering:
             self._count(witness, at, answered=answered, busy=busy)
         if answered:

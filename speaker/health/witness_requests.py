@@ -25,7 +25,10 @@ RETRY_S: Final = 1.0
 
 
 class WitnessRequests:
-    """Keep run() running. The results go to `own_link`, and `on_round` is called after each round."""
+    """The task that sends ARP and NDP requests to this node's routers, to test its link.
+
+    Keep run() running. The results go to `own_link`, and `on_round` is called after each round.
+    """
 
     def __init__(
         self, own_link: OwnLink, peers: PeerTable, open_sockets: Callable[[], DataPathSockets], on_round: Callable[[], None]
@@ -39,12 +42,12 @@ class WitnessRequests:
         self._must_ask = asyncio.Event()
 
     def follow_pace(self, now: float) -> None:
-        """Start to ask if there is a reason."""
+        """Wake run() if the routers should be probed now."""
         if self.witnesses and self._own_link.pace(now) is not WitnessPace.RESTING:
             self._must_ask.set()
 
     async def run(self) -> None:
-        """Ask whenever there is a reason, until cancelled."""
+        """Probe the routers whenever the link is in doubt, until cancelled."""
         logged_error = ""
         while True:
             await self._must_ask.wait()
@@ -80,7 +83,10 @@ class WitnessRequests:
             self._on_round()
 
     def _interval_s(self, pace: WitnessPace) -> float:
-        """It varies, or one node could lose every race for a router's rate limit."""
+        """Return the time until the next round, with jitter, and longer in a large cluster.
+
+        It varies, or one node could lose every race for a router's rate limit.
+        """
         nodes = 1 + len(self._peers.members)
         slowdown = max(1.0, nodes / FULL_PACE_NODES)
         return pace.value * slowdown * random.uniform(0.5, 1.5)  # noqa: S311 - No secret.

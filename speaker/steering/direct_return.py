@@ -67,8 +67,9 @@ class _IpShares(msgspec.Struct):
     waiting: set[ServiceKey] = set()
 
     def shares(self) -> Shares:
-        """Services on one IP normally have equal shares, so the first by name stands for all.
+        """Return the IP's effective shares.
 
+        Services on one IP normally have equal shares, so the first by name stands for all.
         An IP is `waiting` if any of its Services waits for kube-proxy. Until that ends, this node
         leaves its own share with the node that served it before (forwarding/placement.py).
         """
@@ -96,7 +97,9 @@ def _bgp_warning(obstacle: str, world: World) -> str:
 
 
 class DirectReturn:
-    """The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to traffic steering.
+    """Computes and reports each node's share of the Services with direct server return.
+
+    The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to traffic steering.
 
     `is_ready` says whether the local kube-proxy serves a Service, and `warn` writes an Event.
     The labels of `gauge` are a Service, an IP and a node.

@@ -20,14 +20,17 @@ FULL_SHARE: Final = 0.9
 
 
 class FullConntrack:
-    """The explanation lasts as long as the fault, because the table empties before a probe shows that."""
+    """Tracks whether a full conntrack table explains this node's NotForwarding fault.
+
+    The explanation lasts as long as the fault, because the table empties before a probe shows that.
+    """
 
     def __init__(self, read_sysctl: ReadSysctl) -> None:
         self.explains_fault = False
         self._read_sysctl = read_sysctl
 
     def follow(self, world: World) -> None:
-        """Look at the table while this node is NotForwarding."""
+        """Update `explains_fault`, by checking the conntrack table while this node is NotForwarding."""
         health = world.cluster.health.get(world.me)
         faults = health.faults if health else ()
         probes_fail = any(fault.check is Check.NOT_FORWARDING and not fault.recovering for fault in faults)

@@ -25,7 +25,10 @@ Forwarded: TypeAlias = Mapping[IPAddress, Mapping[NodeName, int | None]]
 
 
 class Reporter:
-    """Each method takes the current state, and reports what has changed."""
+    """Reports the state of traffic steering to operators.
+
+    Each method takes the current state, and reports what has changed.
+    """
 
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
         self.untested = ""

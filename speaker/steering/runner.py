@@ -48,7 +48,10 @@ IPS_PER_BATCH: Final = 100
 
 
 class Steering:
-    """Keep the tasks of `kernel` and `probes` running. `publish` tells the other speakers what this one can do."""
+    """Coordinates connection forwarding and endpoint avoidance.
+
+    Keep the tasks of `kernel` and `probes` running. `publish` tells the other speakers what this one can do.
+    """
 
     def __init__(
         self,
@@ -101,7 +104,10 @@ class Steering:
         *,
         complete: bool,
     ) -> None:
-        """Follow the decisions about a batch of `services`. `complete` says that no Service waits for its decision."""
+        """Pass a batch of election results to the state machines, and schedule a step if needed.
+
+        `complete` says that no Service waits for its decision.
+        """
         world = self._observer.world
         has_backlog = not complete
         needs_step = bool(changed) or has_backlog != self._has_backlog or self._forwarder.depends_on(world, services, shares)
@@ -132,7 +138,7 @@ class Steering:
         self._step_soon()
 
     def pod_read(self, service: ServiceKey) -> None:
-        """Take note that more is known about a Service's Pods."""
+        """Schedule an update of the redirects, because a Pod of this Service was read from the API."""
         self._avoider.changed([service])
         if self._avoider.avoided:
             self._avoider_timer.no_later_than(self._now())
@@ -177,7 +183,7 @@ class Steering:
         self._step_soon()
 
     async def stop(self, *, replaced: bool) -> None:
-        """Stop acting, after the tasks have ended."""
+        """Cancel the timers and clean up the nftables tables. Call it after the tasks have ended."""
         self._timer.cancel()
         self._avoider_timer.cancel()
         await self.kernel.stop(replaced=replaced)
@@ -186,7 +192,10 @@ class Steering:
         self._timer.no_later_than(self._now())
 
     def _step_unless_deferred(self) -> None:
-        """During a backlog each step finds new rules to load, and each load would cause the next step."""
+        """Run a step now, unless one is already scheduled during a backlog of decisions.
+
+        During a backlog each step finds new rules to load, and each load would cause the next step.
+        """
         is_deferred = self._batches_since_step > 0 and self._has_backlog
         if not is_deferred:
             self._step()
@@ -219,7 +228,7 @@ class Steering:
         self._on_release()
 
     def _step_avoider(self) -> None:
-        """Follow a change of endpoints, or go on with a large one. The rest takes a step only if the result has changed."""
+        """Update endpoint avoidance alone, and run a full step only if its result has changed."""
         avoider = self._avoider
         before = (avoider.redirects, avoider.avoided, avoider.in_use)
         with self._observer.failures.isolate("traffic steering", "avoiding endpoints"):
@@ -291,7 +300,10 @@ class Steering:
         self._publish(steers, replace(probed.evidence, loaded=loaded, conntrack_full=self._full_conntrack.explains_fault))
 
     def _rules_are_current(self) -> bool:
-        """Shares follow from what this speaker has published, which takes a turn of the reconcile loop."""
+        """Return whether the loaded rules reflect all decisions and the latest probe results.
+
+        Shares follow from what this speaker has published, which takes a turn of the reconcile loop.
+        """
         if self._has_backlog or self._forwarder.policies != self._forwarder.loaded.in_effect:
             return False
         world = self._observer.world

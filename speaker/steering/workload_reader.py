@@ -24,7 +24,10 @@ FORBIDDEN_RETRY_S: Final = 30.0
 
 
 class WorkloadReader:
-    """Keep run() running. `on_read` gets the Service of each Pod that was read."""
+    """Reads one Pod of each workload from the API server, at a limited rate.
+
+    Keep run() running. `on_read` gets the Service of each Pod that was read.
+    """
 
     def __init__(
         self, client: KubeClient, observer: Observer, workloads: Workloads, on_read: Callable[[ServiceKey], None]
@@ -52,7 +55,7 @@ class WorkloadReader:
                     await asyncio.sleep(pause_s)
 
     async def _record(self, unread: Unread) -> float:
-        """Return the pause before the next request."""
+        """Read a Pod, record the result, and return the pause before the next request."""
         try:
             pod = await self._read(unread)
         except Forbidden:
@@ -64,7 +67,10 @@ class WorkloadReader:
         return len(self._observer.world.cluster.nodes) / REQUESTS_PER_SECOND
 
     async def _read(self, unread: Unread) -> Pod | None:
-        """What is read of a Pod never changes, so the API server may answer from its cache."""
+        """Fetch a Pod; return None if it is gone or cannot be decoded.
+
+        What is read of a Pod never changes, so the API server may answer from its cache.
+        """
         namespace, _, _ = unread.service.partition("/")
         path = resources.PODS.path(namespace=namespace, name=unread.pod, subresource="status")
         try:

@@ -42,7 +42,10 @@ class GroupChoice(NamedTuple):
 
 
 def with_shared_endpoints(service: Service, world: World) -> Service:
-    """Return the Service as its group sees it; see the table above."""
+    """Return the Service with its nodes restricted to those that suit all Services on its IPs.
+
+    The module's docstring lists the fields that change.
+    """
     service = with_transfer_endpoints(service, world)
     service = maintenance.with_keepers(service, world, _keepers)
     if not _needs_choice(service, world):
@@ -57,7 +60,10 @@ def _needs_choice(service: Service, world: World) -> bool:
 
 
 def _choose(group: Group, world: World, keepers: frozenset[NodeName]) -> GroupChoice:
-    """Return the choice for a group. nodes_by_rule() just calls the given function, and caches its result for the group."""
+    """Choose the nodes that advertise a group's IPs, and those of them that should withdraw early.
+
+    nodes_by_rule() just calls the given function, and caches its result for the group.
+    """
     best = keepers  # They exist only if they serve the group better than all other nodes.
     if not best:
         best = sharing.nodes_by_rule(group, world, _best_nodes)
@@ -66,7 +72,7 @@ def _choose(group: Group, world: World, keepers: frozenset[NodeName]) -> GroupCh
 
 
 def _limited_by(choice: GroupChoice, service: Service) -> Service:
-    """Return a sharer with its group's choice written into it."""
+    """Return a copy of a Service that is restricted to the nodes chosen for its group."""
     nodes_without_sharers = NO_NODES
     if choice.best:  # If no node qualifies, none is left out.
         nodes_without_sharers = frozenset(service.ready_nodes) - choice.best

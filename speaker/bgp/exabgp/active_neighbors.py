@@ -12,7 +12,10 @@ from speaker.bgp.model import Neighbor, NeighborKey
 
 
 class ActiveNeighbors:
-    """Takes its input from want(), block() and applied(); supervisor.py loads the resulting `neighbors`."""
+    """The BGP neighbors to configure in ExaBGP: the wanted ones, minus those that BFD blocks.
+
+    Takes its input from want(), block() and applied(); supervisor.py loads the resulting `neighbors`.
+    """
 
     def __init__(self) -> None:
         self._wanted: tuple[Neighbor, ...] = ()

@@ -53,7 +53,7 @@ _had_session: set[tuple[str, ...]] = set()
 
 
 class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations.
-    """One neighbor. It uses these attributes of ExaBGP's Peer.
+    """ExaBGP's Peer with faster reconnection and detection of dead connections. It uses these inherited attributes.
 
     proto       the connection (a Protocol), or None; `proto.connection.io` is its socket
     neighbor    the settings in effect
@@ -69,7 +69,10 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
     _open_wait_s = OPEN_WAIT_S
 
     def __init__(self, neighbor: Any, reactor: Any) -> None:
-        """A neighbor that returns after a BFD failure is a new Peer, but the speaker has not restarted (RFC 4724 section 4.2)."""
+        """Create the peer, with the Restart State bit set only before its router's first session.
+
+        A neighbor that returns after a BFD failure is a new Peer, but the speaker has not restarted (RFC 4724 section 4.2).
+        """
         super().__init__(neighbor, reactor)
         self._restarted = _router(neighbor) not in _had_session
 
@@ -211,7 +214,7 @@ def _router(neighbor: Any) -> tuple[str, ...]:
 
 
 def _is_connected(connection: socket.socket | None) -> bool:
-    """Ask the kernel, because ExaBGP takes a refused connection for an established one."""
+    """Return whether a socket is connected. The kernel is asked, because ExaBGP takes a refused connection for established."""
     if connection is None:
         return False
     try:

@@ -81,7 +81,7 @@ class _PendingCommand(msgspec.Struct, frozen=True):
 
     @property
     def steps(self) -> int:
-        """Its share of MAX_QUEUED_STEPS."""
+        """How much of ExaBGP's queue this command takes, counted against MAX_QUEUED_STEPS."""
         return 1 + len(self.prefixes)
 
 
@@ -455,7 +455,10 @@ class ExaBgpSessions:
         return batch
 
     def _send_end_of_rib_if_due(self, state: NeighborState, effects: list[Effect]) -> None:
-        """End-of-RIB makes a router drop stale routes, so it must follow all of ours (RFC 4724)."""
+        """Append the End-of-RIB commands to `effects`, once all routes have been acknowledged.
+
+        End-of-RIB makes a router drop stale routes, so it must follow all of ours (RFC 4724).
+        """
         all_routes_sent = self.complete and not state.unacknowledged and not state.retry_at
         if state.end_of_rib_due and all_routes_sent:
             state.end_of_rib_due = False

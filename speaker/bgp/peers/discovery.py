@@ -41,7 +41,7 @@ class SendIcmpv6(msgspec.Struct, frozen=True):
 
 
 class _Link(msgspec.Struct):
-    """One interface.
+    """The state of router discovery on one interface.
 
     `candidate` is a new router, which replaces the known one unless that responds
     to a solicitation. The latest solicitation times out at `response_due_at`.
@@ -146,7 +146,10 @@ def _is_advertisement(source: IPv6Address, hop_limit: int, message: bytes) -> bo
 
 
 def _are_valid_options(options: bytes) -> bool:
-    """Each option starts with its type and its nonzero length, in units of 8 bytes."""
+    """Return whether the options of a Router Advertisement are well-formed.
+
+    Each option starts with its type and its nonzero length, in units of 8 bytes.
+    """
     offset = 0
     while offset + 1 < len(options):
         length = 8 * options[offset + 1]

@@ -71,7 +71,7 @@ class _Path(msgspec.Struct):
 
 
 class BfdGate:
-    """A state machine whose result is `blocked`. Times are in seconds.
+    """The state machine that blocks BGP sessions while their BFD session is down. Times are in seconds.
 
     Pass in the peers with want(), and BFD's events with handle(). Call tick() at the time that wake_at() returns,
     probe the routers that it names, and call reached() for each that accepts. overdue() has no effect on blocking.

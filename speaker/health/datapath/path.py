@@ -63,7 +63,7 @@ _Target = tuple[Service, IPAddress]
 
 
 class DataPathState(StrEnum):
-    """See the table above."""
+    """What the probes show about a node's forwarding. The module's docstring has the transitions."""
 
     UNTESTED = "untested"
     PASSING = "passing"
@@ -263,7 +263,7 @@ class DataPath:
         return None if self._canary is None else world.services.get(self._canary)
 
     def _needs_cross_check(self, group: ProbeGroup, world: World) -> bool:
-        """Return whether the node must be its own control, because no third node can."""
+        """Return whether a failure must be checked by a probe in the opposite direction, because no third node can confirm it."""
         if self._has_control or not self._should_work(group):
             return False
         canary = self._canary_service(world)
@@ -302,7 +302,10 @@ class DataPath:
         return Fault(Check.NOT_FORWARDING, str(ip_network(address))) if has_other_ips else None
 
     def _good_news(self, group: ProbeGroup, *, forwards: bool) -> Iterator[Notify]:
-        """Tell the node what this round disproves if it waits for that, and the speakers that asked for a second opinion."""
+        """Yield ProbePassed messages for the faults that this round disproves.
+
+        They go to the probed node if it waits for them, and to the speakers that asked for a second opinion.
+        """
         if self._reachability.answered:
             yield from self._disprove(Check.UNREACHABLE, group)
         if forwards:
@@ -320,7 +323,7 @@ class DataPath:
             yield Notify(node, ProbePassed(Fault(check, group.scope), self._node))
 
     def requested(self, sender: NodeName, request: ProbeRequest, group: ProbeGroup) -> None:
-        """Give a second opinion; or judge again, if the node itself asks."""
+        """Handle a ProbeRequest: probe the node for the sender, or retry an inconclusive test if the node itself asks."""
         if sender != self._node:
             self._requests[sender] = request, OPINION_PROBES
             self._canary = self._canary or request.service
@@ -339,7 +342,7 @@ class DataPath:
             self._enter(DataPathState.DISPUTED)
 
     def cross_check(self, report: ProbeFailed) -> bool:
-        """Be the control for probes that fail in the opposite direction; return whether there is enough evidence."""
+        """Check a node's failure report by probing the same Service through that node; return whether it is confirmed."""
         is_new_suspicion = self._canary != report.service or report.failed_rounds <= self._reported_rounds
         if is_new_suspicion:
             self._canary = report.service

@@ -40,15 +40,15 @@ _MIN_TTL: Final = {4: (socket.IPPROTO_IP, 21), 6: (socket.IPPROTO_IPV6, 73)}
 
 
 class DataPathSockets(Protocol):
-    """What health checks need from ProbeSockets."""
+    """The interface for sending data path probes and collecting their replies. ProbeSockets implements it."""
 
     all_answered: asyncio.Event
 
     def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
-        """Begin a round."""
+        """Send the probes of a new round."""
 
     def collect(self) -> Replies:
-        """End a round."""
+        """End the round, and return its replies."""
 
     def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
         """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
@@ -77,7 +77,7 @@ class ProbeSockets:
             self.all_answered.set()
 
     def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
-        """Begin a round.
+        """Send the probes of a new round.
 
         Raises:
             OSError: not all probes were sent, so the round proves nothing.
@@ -118,7 +118,7 @@ class ProbeSockets:
             self._ports.pop(key).close()
 
     def collect(self) -> Replies:
-        """End a round. Replies that still wait in the kernel count."""
+        """End the round, and return its replies, including those that still wait in the kernel."""
         replies = Replies()
         for port in self._ports.values():
             port.collect(replies)
@@ -147,7 +147,7 @@ class _PendingReply:
 
 
 class _ProbeInterface:
-    """One interface and IP family."""
+    """The probe sockets and pending requests of one interface and IP family."""
 
     def __init__(self, link: Link, version: int, on_reply: Callable[[], None]) -> None:
         self._link = link
@@ -287,7 +287,10 @@ class _ProbeInterface:
 
 
 def _is_best_reply(asked: Resolve, mac: bytes, replies: Replies) -> bool:
-    """Of several replies to a request, the first counts, unless another has the MAC address that the node has published."""
+    """Return whether an ARP or NDP reply should set the node's MAC address.
+
+    Of several replies to a request, the first counts, unless another has the MAC address that the node has published.
+    """
     is_first = asked.address not in replies.macs
     is_published = mac == asked.group.macs.get(asked.address)
     return is_first or is_published

@@ -28,7 +28,7 @@ PERIOD_S: Final = 4.0
 
 
 class ProbePace(Enum):
-    """See the table above."""
+    """How soon the next round of probes begins. The module's docstring has the times."""
 
     URGENT = auto()
     ROUTINE = auto()
@@ -36,7 +36,7 @@ class ProbePace(Enum):
 
 
 class DataPathProber:
-    """The probes that this node sends."""
+    """Schedules and evaluates this node's data path probes of other nodes."""
 
     def __init__(self) -> None:
         self._paths: dict[tuple[str, NodeName], DataPath] = {}
@@ -94,7 +94,10 @@ class DataPathProber:
         return effects
 
     def _forget_outdated_macs(self, groups: Collection[ProbeGroup]) -> None:
-        """A node that returns may have another NIC."""
+        """Drop the cached MAC addresses of nodes that have left, or that publish another one.
+
+        A node that returns may have another NIC.
+        """
         peer_ips = {ip for group in groups for ip in group.peers.values()}
         published = {ip: mac for group in groups for ip, mac in group.macs.items()}
         of_peers = {ip: mac for ip, mac in self._macs.items() if ip in peer_ips}

@@ -1,4 +1,4 @@
-"""What the state machines of data path probes ask their shell to send, and the replies that it hands back."""
+"""The inputs and outputs of the data path state machines: probes to send, and their replies."""
 
 from __future__ import annotations
 

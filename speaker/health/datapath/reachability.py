@@ -133,8 +133,9 @@ class Reachability:
             self._known_to_work = False  # All nodes are silent, so the switch may be rebooting.
 
     def _count_silent_round_of_only_peer(self, *, receives_frames: bool) -> None:
-        """Without a third node, any frame from another host is the witness: this node's link works.
+        """Count an unanswered round in a subnet with only two nodes.
 
+        Without a third node, any frame from another host is the witness: this node's link works.
         That is weaker evidence, so it counts only against a node that was known to work.
         """
         if not self._known_to_work:

@@ -44,7 +44,9 @@ class TraceWatch:
         self._next_step: asyncio.TimerHandle | None = None
 
     def take(self, senders: Collection[IPAddress]) -> Watched:
-        """Return the traces of these senders since the last call. Those of other hosts begin no rest.
+        """Return the trace packets seen from these senders since the last call.
+
+        Traces of other hosts do not cause the sockets to be closed until the next period.
 
         Raises:
             OSError: the sockets cannot be opened.
@@ -68,7 +70,10 @@ class TraceWatch:
             self._sockets = None
 
     def _open(self) -> None:
-        """The tap comes last, or a trace in between would look as if a hook had taken it."""
+        """Open the sockets before and after the tc and nftables hooks.
+
+        The tap comes last, or a trace in between would look as if a hook had taken it.
+        """
         with ExitStack() as on_error:
             after_hooks = on_error.enter_context(sockets.listen(self._link.name, IP_ETHERTYPE[self._version], self._program))
             before_hooks = sockets.tap(self._link.name, self._program)

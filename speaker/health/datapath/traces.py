@@ -51,7 +51,7 @@ def has_steering(node: NodeName, world: World) -> bool:
 
 
 class TraceSender:
-    """Chooses the Services in turn."""
+    """Builds the trace packets for other nodes, rotating through the Services."""
 
     def __init__(self) -> None:
         self._cursors: Counter[str] = Counter()
@@ -78,7 +78,10 @@ class TraceSender:
         return bool(group.peers) and group.scope in self._chosen
 
     def _next_service(self, group: ProbeGroup, world: World) -> Service | None:
-        """TCP is preferred, because firewalls may drop the wrong checksum of UDP."""
+        """Return the next Service to trace in a group, in round-robin order; None if none suits.
+
+        TCP is preferred, because firewalls may drop the wrong checksum of UDP.
+        """
         services = tuple(world.services.values())
         start = self._cursors[group.scope]
         end = start + min(SCAN, len(services))
@@ -135,7 +138,7 @@ class TraceResults:
             self._reach = Reach.SEEN
 
     def reach(self, world: World) -> Reach:
-        """Return the result."""
+        """Return whether the packets of new flows reach nftables on this node, as far as the traces show."""
         candidates = election.cluster_index(world.cluster).candidates
         is_irrelevant = world.me not in candidates or len(world.cluster.nodes) == 1
         if self._reach is Reach.UNSEEN and is_irrelevant:

@@ -36,7 +36,7 @@ class _Verdict:
 
 
 class Verdicts:
-    """A state machine: failing() must be called again at wake_at()."""
+    """The faults that other nodes' probes have found in this node. Call failing() again at wake_at()."""
 
     def __init__(self) -> None:
         self._held: dict[Fault, _Verdict] = {}
@@ -61,7 +61,7 @@ class Verdicts:
         return held is None
 
     def passed(self, fault: Fault) -> None:
-        """End a verdict."""
+        """Clear a fault, because a probe has passed."""
         self._held.pop(fault, None)
         self._heard.pop(fault, None)
 

@@ -1,1 +1,1 @@
-"""Sends new connections past the endpoints of a dead node. Start at avoider.py. Pure."""
+"""Endpoint avoidance: redirects new connections away from a dead node's endpoints. Start at avoider.py. Pure."""

@@ -31,7 +31,7 @@ Backend: TypeAlias = tuple[IPAddress, int]
 
 
 class PodRedirects(msgspec.Struct):
-    """What to do about connections to the own IPs of Pods on an avoided node; see pod_table.py."""
+    """The redirects for connections to Pod IPs on an avoided node; see pod_table.py."""
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     pairs: set[tuple[IPAddress, IPAddress]] = set()
@@ -46,7 +46,7 @@ class PodRedirects(msgspec.Struct):
 
 
 class Redirects(msgspec.Struct):
-    """What to do about the Services that have an endpoint on an avoided node."""
+    """The redirects for the Services that have an endpoint on an avoided node."""
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     own_only: set[Frontend] = set()
@@ -62,12 +62,12 @@ class Redirects(msgspec.Struct):
 
     @property
     def all_backends(self) -> dict[Frontend, tuple[Backend, ...]]:
-        """Those of external IPs and of Pods."""
+        """The replacement backends of all redirected frontends, both external IPs and Pod IPs."""
         return self.backends | self.pods.backends
 
     @property
     def all_flows(self) -> dict[FlowGroup, NodeName]:
-        """Those through external IPs, and those straight to Pods."""
+        """All flows to avoided endpoints, both through external IPs and directly to Pod IPs."""
         return dict(chain(self.flows.items(), self.pods.flows.items()))
 
     def still_valid(self, wanted: Redirects) -> bool:

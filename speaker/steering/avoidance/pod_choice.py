@@ -42,7 +42,7 @@ class Listing(NamedTuple):
 
 
 class PodChoice:
-    """Builds `redirects` from the slices of the involved Services."""
+    """Chooses replacements for lost Pods from their Services' EndpointSlices, and collects them in `redirects`."""
 
     def __init__(
         self,
@@ -95,7 +95,10 @@ class PodChoice:
                     self._record(frontend, node, services, clients, replacements)
 
     def _clients_of(self, lost: str) -> list[str]:
-        """A Pod that connects to a peer in its own Service means that very peer."""
+        """Return the client IPs whose connections to the `lost` Pod IP may be redirected.
+
+        Pods of the same Service are excluded: one that connects to a peer means that very peer.
+        """
         services = {listing.service for listing in self._by_address[lost]}
         same_family = [client for client in self._clients if _is_ipv6(client) == _is_ipv6(lost)]
         return [
@@ -139,20 +142,29 @@ def listings_of(key: ServiceKey, slices: Iterable[EndpointSlice], only_on: NodeN
 
 
 def _is_ready(endpoint: Endpoint) -> bool:
-    """With publishNotReadyAddresses every endpoint is `ready`, and only the other conditions tell."""
+    """Return whether an endpoint is ready, serving and not terminating.
+
+    With publishNotReadyAddresses every endpoint is `ready`, and only the other conditions tell.
+    """
     conditions = endpoint.conditions
     return endpoint.is_ready and conditions.serving is not False and not conditions.terminating
 
 
 def _ports(endpoint_slice: EndpointSlice) -> Iterator[int]:
-    """A UDP flow would stay with its replacement for as long as the client sends, even after that Pod has gone."""
+    """Yield the TCP ports of an EndpointSlice.
+
+    A UDP flow would stay with its replacement for as long as the client sends, even after that Pod has gone.
+    """
     for port in endpoint_slice.ports or ():
         if port.protocol == "TCP" and port.port and port.port in PORT_NUMBERS:
             yield port.port
 
 
 def is_ip(text: str) -> bool:
-    """The API server accepts names, and leading zeros. This is slow, so only the chosen addresses are checked."""
+    """Return whether an endpoint's address is a valid IP.
+
+    The API server accepts names, and leading zeros. This is slow, so only the chosen addresses are checked.
+    """
     try:
         ip_address(text)
     except ValueError:

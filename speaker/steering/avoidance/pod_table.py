@@ -44,7 +44,7 @@ Isolate: TypeAlias = Callable[[str, str], AbstractContextManager[object]]
 
 
 class _Source(NamedTuple):
-    """All that the redirects take from one Service."""
+    """The inputs that one Service contributes to the redirects, kept to detect changes."""
 
     service: Service | None
     slice_contents: Sequence[object]
@@ -52,7 +52,10 @@ class _Source(NamedTuple):
 
 
 class PodTable:
-    """Call changed() after every change of a Service, and then update(). It costs nothing while no node is avoided."""
+    """Maintains the redirects from Pods on avoided nodes to their replacements.
+
+    Call changed() after every change of a Service, and then update(). It costs nothing while no node is avoided.
+    """
 
     def __init__(self, caches: Caches, scope: Scope, lb_class: str, isolate: Isolate) -> None:
         self.workloads = Workloads(caches, scope)
@@ -99,7 +102,10 @@ class PodTable:
         self._redirects = PodRedirects()
 
     def _has_news(self, key: ServiceKey, world: World) -> bool:
-        """A mark is no news. One follows for each Pod of a dead node."""
+        """Return whether a Service has changed in a way that affects the redirects.
+
+        Fast failover sets each Pod of a dead node to not ready, which does not count as a change.
+        """
         if key in self._involved:
             return self._source(key) != self._involved[key]
         return self._is_involved(key, world)
@@ -179,7 +185,10 @@ class PodTable:
     def _candidates(
         self, node: NodeName, unusable: AbstractSet[NodeName], slices: Sequence[EndpointSlice], world: World
     ) -> Iterator[Candidate]:
-        """Yield the Pods that fast failover would mark, and those that it has: a watch that hangs has missed the marks."""
+        """Yield a node's Pods that fast failover would set to not ready, or already has.
+
+        The latter count because a client whose watch hangs has missed that update.
+        """
         views = (self._caches.cached_service(ServiceKey(endpoint_slice.service_key)) for endpoint_slice in slices)
         services = {view.key: view for view in views if view is not None}
         unmarked = [_without_marks(endpoint_slice, {node}) for endpoint_slice in slices]

@@ -1,4 +1,4 @@
-"""Keeps the redirects up to date while nodes are in trouble, at a cost that follows the change. Pure."""
+"""Updates the redirects incrementally while nodes are avoided. Pure."""
 
 from __future__ import annotations
 
@@ -26,14 +26,17 @@ class Caches(Protocol):
         """Return a Service."""
 
     def slices_of(self, key: ServiceKey) -> Sequence[EndpointSlice]:
-        """Return its slices."""
+        """Return a Service's EndpointSlices."""
 
     def services_with_slices(self) -> Iterable[ServiceKey]:
-        """Return the Services that have any."""
+        """Return the Services that have an EndpointSlice."""
 
 
 class RedirectTable:
-    """Call observe(), then avoid(), and then work() until nothing is `pending`."""
+    """The redirects of each Service, recomputed in batches.
+
+    Call observe(), then avoid(), and then work() until nothing is `pending`.
+    """
 
     def __init__(self, caches: Caches) -> None:
         self.pending: dict[ServiceKey, None] = {}
@@ -51,7 +54,7 @@ class RedirectTable:
         self._has_news = False
 
     def observe(self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName]) -> set[str | None]:
-        """Follow the `changed` Services; return those of the `troubled` nodes that have an endpoint in use."""
+        """Queue the `changed` Services for an update, and return the `troubled` nodes that have an endpoint in use."""
         relevant = [key for key in sorted(changed) if key in world.services or key in self._by_service]
         self.pending |= dict.fromkeys(relevant)
         if world.cluster.config is not self._world.cluster.config:

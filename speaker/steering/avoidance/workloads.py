@@ -30,7 +30,7 @@ class Nature(Enum):
 
 
 class _Sample(NamedTuple):
-    """A Pod that was read. One without an owner speaks only for itself."""
+    """The classification of a Pod that was read. It applies to the whole workload only if the Pod has an owner."""
 
     nature: Nature
     has_owner: bool
@@ -50,7 +50,10 @@ def pod_name(endpoint: Endpoint) -> str:
 
 
 class Workloads:
-    """Read the Pod that next_unread() returns and record() it, until there is none. Ask again after changed()."""
+    """A cache of which workloads are stateless, filled by reading one Pod of each.
+
+    Read the Pod that next_unread() returns and record() it, until there is none. Ask again after changed().
+    """
 
     def __init__(self, caches: Caches, scope: Scope) -> None:
         self._caches = caches
@@ -81,18 +84,18 @@ class Workloads:
         return None
 
     def record(self, unread: Unread, pod: Pod | None) -> None:
-        """Take a Pod that was read, or None if it is gone or unreadable."""
+        """Store the classification of a Pod that was read. `pod` is None if it is gone or unreadable."""
         sample = _Sample(Nature.UNKNOWN, has_owner=False)
         if pod is not None:
             sample = _Sample(_nature_of(pod), has_owner=bool(pod.metadata.owner_references))
         self._samples.setdefault(unread.service, {})[unread.pod] = sample
 
     def pods_read(self, service: ServiceKey) -> frozenset[str]:
-        """Return the names of a Service's Pods that speak for the others."""
+        """Return the names of the Pods that were read as samples of a Service's workloads."""
         return frozenset(self._samples.get(service, ()))
 
     def nature(self, services: Iterable[ServiceKey], pod: str) -> Nature:
-        """Return the nature of a Pod behind these Services."""
+        """Return whether a Pod of these Services is stateless, or why not, according to its workload's sample."""
         for key in services:
             sample = self._sample_for(key, pod)
             if sample is not None:

@@ -44,8 +44,9 @@ def _peers_of_pool(pool: PoolName, config: Config) -> list[Peer]:
 
 
 def _links_to(peer: Peer, node: Node, links: tuple[Link, ...]) -> list[Link]:
-    """A router that is no neighbor is probably behind the default gateway, or on the Node's network.
+    """Return the interfaces that lead to a BGP peer.
 
+    A router that is no neighbor is probably behind the default gateway, or on the Node's network.
     A wrong guess does no harm: packets that arrive on another interface stay on this node.
     """
     if peer.vrf:

@@ -59,7 +59,10 @@ def routed_pool(service: Service, cluster: Cluster) -> PoolName | None:
 
 
 def divide(service: Service, address: IPAddress, pool: PoolName, world: World) -> Shares | str:
-    """Return the shares of an IP of a routed_pool(), or else the obstacle. They are the same for all Services on it."""
+    """Return how a BGP IP's connections are divided among the nodes, or a message that says why they cannot be.
+
+    `pool` comes from routed_pool(). The result is the same for all Services on the IP.
+    """
     return sharing.for_group(_divide, sharing.linked_group(service, world), world, address, pool)
 
 
@@ -76,7 +79,10 @@ def _inputs_of(group: Group, world: World, pool: PoolName) -> Inputs:
 
 
 def _examples(services: tuple[Service, ...], pool: PoolName, cluster: Cluster) -> tuple[tuple[Service, int], ...]:
-    """Group Services by all that eligibility.listed_peers() reads, which is too slow to ask for each of them on each node."""
+    """Group the Services that are advertised alike, and return one example and the size of each group.
+
+    eligibility.listed_peers() is too slow to call for each Service on each node.
+    """
     alike: defaultdict[object, list[Service]] = defaultdict(list)
     for service in services:
         selected = selecting(cluster.config.bgp_advertisements, pool, service.labels)
@@ -88,7 +94,7 @@ def _examples(services: tuple[Service, ...], pool: PoolName, cluster: Cluster) -
 
 
 def _obstacle(address: IPAddress, inputs: Inputs) -> str:
-    """Return why this node keeps whatever the router sends it; empty if it shares the IP."""
+    """Return why an IP cannot use direct server return on this node; empty if it can."""
     for service in inputs.services:
         if not service.direct_return:
             return f"{service.key} shares the IP; give it the annotation too"
@@ -113,7 +119,7 @@ def _obstacle(address: IPAddress, inputs: Inputs) -> str:
 
 
 def _shares(address: IPAddress, inputs: Inputs) -> Shares:
-    """Return the shares of an IP that has no obstacle."""
+    """Compute each node's share of an IP for which direct server return is possible."""
     weights = _weights(inputs)
     if not any(service.ready for service in inputs.services):
         weights = {}
@@ -142,7 +148,10 @@ def first_speaker(cluster: Cluster) -> NodeName | None:
 
 
 def _weights(inputs: Inputs) -> dict[NodeName, int]:
-    """With Cluster all nodes are equal. With Local, the Service with the fewest Pods on a node counts."""
+    """Return each node's weight in the division of connections, by externalTrafficPolicy.
+
+    With Cluster all nodes are equal. With Local, the Service with the fewest Pods on a node counts.
+    """
     weights: dict[NodeName, int] = {}
     for service in inputs.services:
         if service.policy is TrafficPolicy.CLUSTER:
@@ -168,7 +177,7 @@ class _Candidates:
         self.nodes = [node for node in self.nodes if node not in self.left_out]
 
     def prefer(self, flaw: Callable[[NodeName], int], otherwise: str) -> None:
-        """Keep the nodes with the least of a flaw. One that all of them have leaves none out."""
+        """Keep only the nodes with the lowest `flaw` score, and record `otherwise` as the reason for the others."""
         flaws = {node: flaw(node) for node in self.nodes}
         least = min(flaws.values(), default=0)
         self.require(lambda node: flaws[node] == least, otherwise)
@@ -217,7 +226,10 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
 
 
 def _reaches_router(node: NodeName, inputs: Inputs) -> bool:
-    """A node forwards while its speaker is replaced, so its share need not move there and back."""
+    """Return whether a node has a BGP session for these Services, or had all its sessions before a speaker restart.
+
+    A node forwards while its speaker is replaced, so its share need not move there and back.
+    """
     health = inputs.cluster.health[node]
     if health.restart.had_all_sessions:
         return True
@@ -237,7 +249,10 @@ def _subnets(address: IPAddress, inputs: Inputs) -> list[list[Network]]:
 
 
 def _is_on_segment(node: NodeName, address: IPAddress, inputs: Inputs) -> bool:
-    """A packet leaves on the interface on which it came, so the node must be on each of them."""
+    """Return whether a node has an address on every link between this node and its routers.
+
+    A packet leaves on the interface on which it came, so the node must be on each of them.
+    """
     health = inputs.cluster.health[node]
     return all(any(map(health.address_in, subnets)) for subnets in _subnets(address, inputs))
 
@@ -249,7 +264,10 @@ def _covers_segment(subnet_ids: tuple[int, ...], address: IPAddress, inputs: Inp
 
 
 def _policy_conflict(address: IPAddress, inputs: Inputs) -> str:
-    """Shares treat the nodes of a segment alike, which would defeat a policy that prefers some of them."""
+    """Return a message if the nodes of a segment advertise an IP with different BGP attributes; otherwise an empty string.
+
+    Shares treat the nodes of a segment alike, which would defeat a policy that prefers some of them.
+    """
     node_by_policy: dict[frozenset[object], NodeName] = {}
     for node in sorted(inputs.cluster.health):
         if not _is_on_segment(node, address, inputs):

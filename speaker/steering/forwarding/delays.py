@@ -26,7 +26,7 @@ from speaker.steering.forwarding.rings import Rings
 
 
 class Delays(msgspec.Struct, frozen=True):
-    """The delayed `nodes`. Those that are `away` have no speaker, perhaps for minutes."""
+    """The nodes whose shares must not change yet. Those that are `away` have no speaker, perhaps for minutes."""
 
     nodes: frozenset[NodeName] = frozenset()
     away: frozenset[NodeName] = frozenset()
@@ -59,7 +59,10 @@ def _restarting(cluster: Cluster, me: NodeName) -> Delays:
 
 
 class Comebacks:
-    """The nodes that come back. Call follow() with each change of the members' health, and take_due() at wake_times()."""
+    """Tracks the nodes that rejoin after being declared dead, and delays changes to their shares.
+
+    Call follow() with each change of the members' health, and take_due() at wake_times().
+    """
 
     def __init__(self) -> None:
         self.until: dict[NodeName, float] = {}
@@ -67,7 +70,10 @@ class Comebacks:
         self._tell_at = 0.0
 
     def follow(self, before: Health, after: Health, now: float) -> None:
-        """A speaker that has restarted is not READY when it joins, and asks the others itself."""
+        """Start a delay for each node that rejoins with READY rules, and cancel all delays if a member has left.
+
+        A speaker that has restarted is not READY when it joins, and asks the others itself.
+        """
         if before.keys() - after.keys():  # The lost node may hold a delayed share, and a failover must not wait.
             self.until = {}
         for node in after.keys() - before.keys():
@@ -76,7 +82,7 @@ class Comebacks:
                 self._tell_at = now
 
     def take_due(self, now: float) -> list[NodeName]:
-        """End the delays that are over, and return the nodes to tell now."""
+        """End the expired delays, and return the rejoined nodes that are due a report of this node's connections."""
         self.until = {node: until for node, until in self.until.items() if until > now}
         if now < self._tell_at:
             return []

@@ -44,7 +44,7 @@ class DrainFault(Enum):
 
 @dataclass(slots=True)
 class Drain:
-    """Another node that drains."""
+    """The state of another node that still serves old connections to an IP, but gets no new ones."""
 
     since: float
     heard_at: float
@@ -90,7 +90,7 @@ class Progress(Enum):
 
 @dataclass(slots=True)
 class OwnDrain:
-    """This node, while it drains."""
+    """The state of this node while it serves old connections to an IP, but gets no new ones."""
 
     since: float
     counted_at: float
@@ -109,7 +109,7 @@ class OwnDrain:
         self._stays_until = max(self._stays_until, until)
 
     def counted(self, counts: Counter[int], drained: BucketSet, now: float, *, may_get_more: bool) -> None:
-        """Record a count of the `drained` buckets."""
+        """Record this node's connection counts, and advance towards DONE if the `drained` buckets are empty."""
         self.counts = counts
         self.counted_at = now
         if may_get_more or self.connections_in(drained):

@@ -43,8 +43,9 @@ Change: TypeAlias = tuple[ServiceKey, Decision | None, Decision | None]
 
 
 class Forwarder:
-    """Call step() after every input and at wake_at(). Give its order to the loader, and send take_outbox().
+    """The state machine of connection forwarding: it decides which nftables rules to load and which messages to send.
 
+    Call step() after every input and at wake_at(). Give its order to the loader, and send take_outbox().
     Callers may read the attributes, but change none.
     """
 
@@ -74,7 +75,7 @@ class Forwarder:
     # Phases
 
     def advance(self, event: PhaseEvent, now: float) -> None:
-        """Follow an event that may end the phase."""
+        """Apply an event to the start-up phase, and start or stop forwarding if the new phase requires it."""
         before = self.phase
         self.phase = phase.after(before, event)
         if event is PhaseEvent.UPDATES_FAIL:  # Waiting for rules would only prolong an outage.
@@ -87,7 +88,7 @@ class Forwarder:
             self._start(now)
 
     def _start(self, now: float) -> None:
-        """Rebuild the rings that this speaker has not followed, from the kernel and from the other speakers."""
+        """Start forwarding: rebuild the rings from the inherited rules, and by querying the other speakers."""
         self._follow_shares(self.placement.shares, now)
         owners = self.placement.owners
         inherited_ips = [ip for ip in self._peers.world.sharers if self.inherited.has_rules_for(ip)]
@@ -119,7 +120,7 @@ class Forwarder:
         return any(address in self.placement.rings for address in addresses)
 
     def decided(self, world: World, changes: Collection[Change], shares: Mapping[IPAddress, Shares], now: float) -> None:
-        """Follow a batch of decisions, and the shares of all IPs."""
+        """Update the rings from a batch of election results and the shares of all IPs."""
         if self.phase.has_plan and shares:
             self._comebacks.follow(self._peers.world.cluster.health, world.cluster.health, now)
         self._peers = Peers(self._peers.table, world)
@@ -148,7 +149,10 @@ class Forwarder:
                 self._ask(node, [address], now)
 
     def _prepare_to_announce(self, taken: Mapping[IPAddress, Decision | None], now: float) -> None:
-        """`taken` has the IPs that this node is about to announce, each with its previous decision."""
+        """Delay the announcement of newly won IPs until their rules are loaded, and find out who has connections to them.
+
+        `taken` has the IPs that this node is about to announce, each with its previous decision.
+        """
         after_isolation = [ip for ip, before in taken.items() if before and before.reason is Reason.ISOLATED]
         self._guess_replacements(after_isolation, now)
         unsurveyed = self.placement.owners.unsurveyed.intersection(taken)
@@ -166,9 +170,10 @@ class Forwarder:
     # Layer 2, probes and the kernel
 
     def announcing(self, addresses: Collection[IPAddress], now: float, *, cut_off: bool = False) -> None:
-        """Prepare to announce these IPs again. Another node may have had them without this one noticing.
+        """Delay a repeated announcement of these IPs until their forwarding rules are loaded.
 
-        A node that is `cut_off` gets its link back before it rejoins. UDP passes a guess by, so it waits for the answers even then.
+        Another node may have served them without this one noticing. A node that is `cut_off` gets its link back before it
+        rejoins. UDP bypasses unconfirmed nodes, so it waits for their answers even then.
         """
         self._guess_replacements(addresses, now)
         for address in filter(self.placement.needs_rules, addresses):
@@ -183,12 +188,12 @@ class Forwarder:
             self.placement.add(node, address, ALL, now)
 
     def probed(self, results: Results, now: float) -> None:
-        """Follow the steering probes."""
+        """Apply new steering probe results, which may make more nodes reachable."""
         for node in self.neighbors.probed(results):
             self.placement.reached(node, now)
 
     def follow_kernel(self, result: orders.Result, handing_over: Container[IPAddress], now: float) -> None:
-        """Follow a result of the loader. This node still answers ARP for the IPs that it is `handing_over`."""
+        """Apply a result of the rule loader. This node still answers ARP for the IPs that it is `handing_over`."""
         match result:
             case orders.RulesFound():
                 self.inherited = replace(self.inherited, in_rules=result.named)
@@ -303,7 +308,10 @@ class Forwarder:
     # Outputs
 
     def step(self, now: float, *, cut_off: bool = False) -> orders.Order:
-        """Do what is due. While this node is `cut_off`, the silence of the others proves nothing."""
+        """Update the rings, queue the messages that are due, and return the work for the rule loader.
+
+        While this node is `cut_off`, the silence of the others proves nothing.
+        """
         self._retry_deferred(now)
         self._update_rings(now, cut_off=cut_off)
         give_up_at = self.holds.load_by(self.inherited.in_rules)
@@ -370,7 +378,7 @@ class Forwarder:
         return outbox
 
     def reports(self, now: float) -> Reports:
-        """Return what this speaker can say about its rings."""
+        """Return a view of the current rings, from which messages and statistics are built."""
         return Reports(self._me, self.placement, self.loaded.in_effect, self._peers, now)
 
     def wake_at(self, stepped_at: float) -> float | None:

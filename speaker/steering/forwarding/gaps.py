@@ -11,7 +11,10 @@ from speaker.steering.forwarding.neighbors import Neighbors
 
 
 class Gaps:
-    """Report each change of the plan and of the probes' results, and call update() before reading `first`."""
+    """A cache of the reasons why connections to this node's IPs would not survive a move.
+
+    Report each change of the plan and of the probes' results, and call update() before reading `first`.
+    """
 
     def __init__(self, plan: Plan, neighbors: Neighbors) -> None:
         self._plan = plan
@@ -31,7 +34,7 @@ class Gaps:
         self._stale.update(dict.fromkeys(services))
 
     def probed(self) -> None:
-        """Take note of new results of the steering probes."""
+        """Invalidate the cache, because the steering probes have new results."""
         self._inputs = ()
 
     def update(self, world: World) -> None:

@@ -25,7 +25,7 @@ from speaker.steering.forwarding.placement import Placement
 
 
 class Guess(NamedTuple):
-    """A node to ask about an IP, and the buckets whose rings it enters meanwhile."""
+    """A node that may have connections to an IP in these buckets, but has not confirmed it."""
 
     node: NodeName
     address: IPAddress
@@ -33,7 +33,7 @@ class Guess(NamedTuple):
 
 
 def replacements(addresses: Iterable[IPAddress], placement: Placement, peers: Peers) -> list[Guess]:
-    """Return the guesses about these IPs, except what is known already."""
+    """Return the nodes that probably served these IPs in this node's absence, except those that are already known."""
     present = (peers.world.cluster.members or frozenset()) - {peers.world.me}
     with_lost = _with_members(peers.world, present.union(peers.table.watched()))
     has_lost_some = with_lost.cluster.members != present

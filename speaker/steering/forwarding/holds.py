@@ -21,7 +21,7 @@ LOAD_S: Final = 1.5
 
 
 class Holds:
-    """`until` has the IPs that may not be announced yet, each with its deadline."""
+    """The IPs whose announcement waits for forwarding rules. `until` has the deadline of each."""
 
     def __init__(self) -> None:
         self.until: dict[IPAddress, float] = {}
@@ -29,7 +29,7 @@ class Holds:
         """For the IPs in a failover, the policies that were ordered since. None stands for no rules."""
 
     def hold(self, address: IPAddress, now: float, *, is_failover: bool = False) -> None:
-        """Hold an IP, without extending its deadline."""
+        """Delay an IP's announcement until its rules are loaded. An existing deadline is not extended."""
         self.until.setdefault(address, now + HOLD_S)
         if is_failover:
             self._since_failure[address] = set()

@@ -15,7 +15,7 @@ from speaker.steering.forwarding.itineraries import Hop
 
 
 class Inheritance(msgspec.Struct, frozen=True):
-    """What is left of the time before this speaker."""
+    """The forwarding rules and connections that were in the kernel when this speaker started."""
 
     in_rules: frozenset[Hop] = frozenset()
     """All addresses in the listing of the inherited rules, until those are replaced."""
@@ -41,7 +41,7 @@ class Inheritance(msgspec.Struct, frozen=True):
         return self.has_rules_for(address) or address in self.with_connections
 
     def covered(self, addresses: Iterable[IPAddress]) -> Inheritance:
-        """Return what is left once these IPs have rings."""
+        """Return a copy without the connections to these IPs, which the rings now track."""
         if not self.with_connections:
             return self
         return replace(self, with_connections=self.with_connections.difference(addresses))

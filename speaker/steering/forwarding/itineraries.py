@@ -37,7 +37,7 @@ Hop: TypeAlias = IPAddress | bytes
 
 
 class UdpBypass(msgspec.Struct, frozen=True):
-    """The draining `nodes` that an IP's datagrams pass by. The destination ports in `by_ports` pass by other nodes instead."""
+    """The draining `nodes` that an IP's UDP packets skip. `by_ports` overrides them for some destination ports."""
 
     nodes: frozenset[NodeName] = frozenset()
     by_ports: tuple[tuple[tuple[int, ...], frozenset[NodeName]], ...] = ()
@@ -60,7 +60,10 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 class Lap(msgspec.Struct, frozen=True):
-    """This node's step in the way round a ring of `size` nodes. A packet goes to `next`, with two exceptions."""
+    """This node's next hop for a packet that travels round a ring of `size` nodes.
+
+    It is `next`, unless `outdated` or `final` applies.
+    """
 
     next: Hop | None = None
     size: int = 0
@@ -94,7 +97,7 @@ class Itinerary(msgspec.Struct, frozen=True):
 
     @property
     def hops(self) -> list[Hop]:
-        """The neighbors that it leads to."""
+        """All neighbors to which this itinerary can forward a packet."""
         hops = [self.holder]
         for lap in (self.tcp, self.udp, *dict(self.by_ports).values()):
             hops += [lap.next, lap.outdated, lap.final]
@@ -102,7 +105,10 @@ class Itinerary(msgspec.Struct, frozen=True):
 
 
 class Device(msgspec.Struct, frozen=True):
-    """An interface. Its packets are taken at `ports`, by index and name: br_netfilter translates them before a bridge gets them."""
+    """A network interface as the forwarding rules see it.
+
+    The rules hook into its `ports`, by index and name, because br_netfilter translates packets before a bridge gets them.
+    """
 
     name: InterfaceName
     mac: bytes
@@ -167,7 +173,7 @@ Policies: TypeAlias = Mapping[IPAddress, Policy]
 
 
 def device(link: Link, links: Iterable[Link]) -> Device:
-    """Return an interface as the rules need it."""
+    """Convert a link and its bridge ports into a Device for the forwarding rules."""
     ports = [port for port in links if port.bridge == link.index and is_valid_in_nftables(port.name)] or [link]
     return Device(
         link.name,

@@ -17,7 +17,7 @@ from speaker.decide.buckets import ALL, BucketSet
 
 
 class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections-query/v1"):
-    """`node` asks in which rings of these IPs the recipient is."""
+    """A request from `node` for the buckets of these IPs in which the recipient may have connections."""
 
     node: NodeName
     addresses: tuple[str, ...] = ()
@@ -30,7 +30,7 @@ class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="l
 
     @property
     def is_poll(self) -> bool:
-        """Whether it is a poll, and not a question."""
+        """Whether this is a periodic poll, and not the query of a node that joins a ring."""
         return not self.joining
 
     @cached_property
@@ -41,7 +41,7 @@ class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="l
 
 
 class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections/v1"):
-    """`node` says in which rings it is. A draining node also sends this unasked."""
+    """A report of the buckets in which `node` may have connections. A draining node also sends it unasked."""
 
     node: NodeName
     connections: dict[str, int]
@@ -55,12 +55,12 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
 
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
-        """`buckets`, parsed."""
+        """The sender's buckets for each IP, parsed from `buckets`."""
         return _parse(self.buckets or {})
 
     @cached_property
     def absent_buckets(self) -> dict[NodeName, dict[IPAddress, BucketSet]]:
-        """`absent`, parsed."""
+        """The buckets of each node without a speaker, parsed from `absent`."""
         return {node: _parse(buckets) for node, buckets in self.absent.items()}
 
 

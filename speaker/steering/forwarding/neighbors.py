@@ -22,7 +22,7 @@ _CACHED_ITINERARIES_MAX = 256
 
 
 class _ItinerariesKey(NamedTuple):
-    """All in which the itineraries of two IPs can differ."""
+    """The cache key for itineraries: IPs with equal keys are forwarded alike."""
 
     layout: Layout
     version: int
@@ -30,7 +30,10 @@ class _ItinerariesKey(NamedTuple):
 
 
 class Neighbors:
-    """It keeps the last health report of a node whose speaker is gone."""
+    """Resolves other nodes to next hops on this node's interfaces.
+
+    It keeps the last health report of a node whose speaker is gone.
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -43,7 +46,7 @@ class Neighbors:
         self._probed = Results()
 
     def update(self, world: World) -> None:
-        """Follow the world."""
+        """Store a new snapshot, and clear the caches that it outdates."""
         before = self._world
         self._world = world
         if world.cluster is not before.cluster or world.links is not before.links:
@@ -59,7 +62,7 @@ class Neighbors:
             self._links.clear()
 
     def probed(self, results: Results) -> set[NodeName]:
-        """Follow the steering probes; return the nodes that they have newly found on a link."""
+        """Store the steering probe results, and return the nodes that they have newly found on a link."""
         newly_found: set[NodeName] = set()
         for link, macs in results.macs.items():
             newly_found |= macs.keys() - self._probed.macs.get(link, {}).keys()
@@ -87,7 +90,10 @@ class Neighbors:
         return [link for key, link in links.items() if key not in probed.failed and (link.subnets or key in probed.macs)]
 
     def _pool_of(self, address: IPAddress) -> PoolName | None:
-        """An invalid pool has no ranges, so only its Services lead to it."""
+        """Return the name of an IP's pool, or None.
+
+        An invalid pool has no ranges, so only its Services lead to it.
+        """
         cluster = self._world.cluster
         if pool := cluster.config.pool_of((address,)):
             return pool.name
@@ -109,7 +115,7 @@ class Neighbors:
         return [*(known.addresses if known else ()), *(own.ip for own in health.addresses)]
 
     def hops(self, node: NodeName) -> list[Hop]:
-        """Return all that rules may name a node by."""
+        """Return all IP and MAC addresses that the rules may use as a next hop for a node."""
         by_link = (*self._probed.macs.values(), *self._probed.exact_macs.values())
         return [*self.addresses(node), *(macs[node] for macs in by_link if node in macs)]
 

@@ -1,4 +1,4 @@
-"""All that forwarding does only for the speakers of older releases.
+"""Compatibility of connection forwarding with the speakers of older releases.
 
 One more thing is left undone for them: the table has no verdict map, because 0.5 could not replace it after a rollback.
 """
@@ -41,7 +41,10 @@ def with_buckets(
 
 
 def _may_still_announce(node: NodeName, rings: Rings, now: float) -> bool:
-    """Release 0.4 counts only once it has given the IP up, so an early count of zero means nothing."""
+    """Return whether a draining node of release 0.4 may still be announcing the IP.
+
+    Release 0.4 counts only once it has given the IP up, so an early count of zero means nothing.
+    """
     drain = rings.drains[node]
     if drain.is_guess and rings.has_known_drain:
         return False

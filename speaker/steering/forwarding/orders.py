@@ -14,7 +14,10 @@ from speaker.steering.forwarding.itineraries import Hop, Policies
 
 
 class Order(msgspec.Struct, frozen=True):
-    """Each order replaces the one before."""
+    """The work that the forwarder requests from the loader: rules to load, and conntrack entries to read or delete.
+
+    Each order replaces the one before.
+    """
 
     policies: Policies | None = None
     """None while the rules must stay as they are."""
@@ -29,19 +32,22 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class RulesFound(msgspec.Struct, frozen=True):
-    """A previous speaker's rules are in effect, and name these external IPs and neighbors."""
+    """Loader result: a previous speaker's rules are in effect, and name these external IPs and neighbors."""
 
     named: frozenset[Hop]
 
 
 class ConnectionsFound(msgspec.Struct, frozen=True):
-    """Those of `to_look_up` to which this node has connections."""
+    """Loader result: the IPs of `Order.to_look_up` to which this node has connections."""
 
     addresses: frozenset[IPAddress]
 
 
 class RulesLoaded(msgspec.Struct, frozen=True):
-    """The rules have changed. What is `in_effect` differs from what was `ordered` in the buckets that wait for seeding."""
+    """Loader result: new rules are loaded.
+
+    `in_effect` differs from `ordered` in the buckets whose connections have yet to be copied from conntrack.
+    """
 
     ordered: Policies = {}
     in_effect: Policies = {}

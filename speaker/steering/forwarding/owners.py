@@ -9,7 +9,10 @@ from speaker.decide.promises import HANDOVER_WAIT_S
 
 
 class Owners:
-    """Another node counts as the owner once it wins the election. This node counts only once it is ready to announce."""
+    """Tracks the current and the previous announcing node of each layer 2 IP.
+
+    Another node counts as the owner once it wins the election. This node counts only once it is ready to announce.
+    """
 
     def __init__(self, me: NodeName) -> None:
         self.by_ip: dict[IPAddress, NodeName] = {}
@@ -43,7 +46,7 @@ class Owners:
             self.unsurveyed.discard(address)
 
     def may_still_announce(self, address: IPAddress, now: float) -> set[NodeName]:
-        """Return the node before the owner, for as long as the owner may only be waiting."""
+        """Return the IP's previous owner while the handover may still be in progress; otherwise an empty set."""
         if address not in self._previous:
             return set()
         node, left_at = self._previous[address]

@@ -23,13 +23,19 @@ _NO_REPORT: Final = NodeHealth()
 
 @dataclass(frozen=True, slots=True)
 class Peers:
-    """A view without state of its own. Where a method takes `shares`, they are those of the IP, if it has any."""
+    """A stateless view of the other nodes' ability to forward and serve connections.
+
+    Where a method takes `shares`, they are those of the IP, if it has any.
+    """
 
     table: PeerTable
     world: World
 
     def has_speaker(self, node: NodeName) -> bool:
-        """A member's host is probed only once its speaker is silent. If the host then answers, the speaker has crashed."""
+        """Return whether a node's speaker is running.
+
+        A member's host is probed only once its speaker is silent. If the host then answers, the speaker has crashed.
+        """
         return node in self.table.members and self.table[node].host is not Host.ANSWERS
 
     def has_outdated_rules(self, node: NodeName) -> bool:
@@ -44,7 +50,7 @@ class Peers:
         return self.has_speaker(node) and not self.table.is_alone()
 
     def will_answer(self, node: NodeName) -> bool:
-        """Return whether it may answer, and has reported that it steers."""
+        """Return whether a node is expected to answer queries: may_answer() holds, and it has published a health report."""
         return node in self.world.cluster.health and self.may_answer(node)
 
     def fault(self, node: NodeName, address: IPAddress, shares: Shares | None) -> DrainFault | None:
@@ -79,7 +85,10 @@ class Peers:
         return UNRELIABLE_LINK in self._health(node).faults_for(address)
 
     def _has_lost_router(self, node: NodeName, address: IPAddress) -> bool:
-        """Such a node cannot reply. A BGP session that is down does not show that alone, nor does a missing gateway."""
+        """Return whether a node has lost both its BGP sessions and its gateway, while this node has a gateway.
+
+        Such a node cannot reply. A BGP session that is down does not show that alone, nor does a missing gateway.
+        """
         health = self._health(node)
         if health.evidence is None or health.bgp or health.restart.had_all_sessions:
             return False

@@ -14,7 +14,10 @@ from typing import Final
 
 
 class ForwardingPhase(Enum):
-    """The other speakers see a coarser form of it, `Steers`."""
+    """The start-up phase of connection forwarding.
+
+    The other speakers see a coarser form of it, `Steers`.
+    """
 
     CHECKING = auto()
     """It is not known yet that nft, conntrack and kube-proxy work."""
@@ -52,7 +55,7 @@ class ForwardingPhase(Enum):
 
 
 class PhaseEvent(Enum):
-    """What ends a phase."""
+    """An event that moves forwarding from one start-up phase to another."""
 
     CAN_FORWARD = auto()
     CANNOT_FORWARD = auto()

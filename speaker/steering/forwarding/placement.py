@@ -36,7 +36,10 @@ Moves: TypeAlias = dict[IPAddress, set[NodeName]]
 
 
 class Placement:
-    """Only this class changes `rings`. Call take_moves() after follow_decision() and follow_shares()."""
+    """Tracks which nodes may have connections to each IP.
+
+    Only this class changes `rings`. Call take_moves() after follow_decision() and follow_shares().
+    """
 
     def __init__(self, me: NodeName) -> None:
         self.rings: dict[IPAddress, Rings] = {}
@@ -85,7 +88,7 @@ class Placement:
     def follow_decision(
         self, decision: Decision, with_shares: Container[IPAddress], phase: ForwardingPhase, now: float
     ) -> None:
-        """Follow an election. The buckets of the IPs `with_shares` do not move with the owner."""
+        """Update the owner and the rings from an election result. The buckets of IPs `with_shares` do not move with the owner."""
         winner = decision.winner
         if winner is None:
             return
@@ -130,7 +133,10 @@ class Placement:
     # Shares
 
     def follow_shares(self, shares: Mapping[IPAddress, Shares], delays: Delays, phase: ForwardingPhase, now: float) -> None:
-        """Follow the shares of all IPs. The mapping and its values are the same objects until they change."""
+        """Reassign buckets according to the shares of all IPs.
+
+        The mapping and its values are the same objects until they change.
+        """
         before = self.shares
         self.shares = shares
         if delays != self._delays:
@@ -167,7 +173,10 @@ class Placement:
         self._assign(address, assignment, now)
 
     def _apply_routed_shares(self, address: IPAddress, wanted: Shares, before: Shares | None, now: float) -> None:
-        """Until a node takes part in the shares, the router places its connections, so it may have some in any bucket."""
+        """Apply a BGP IP's shares, and add the nodes that are new to them to every ring.
+
+        Until a node takes part in the shares, the router places its connections, so it may have some in any bucket.
+        """
         self.owners.forget(address)
         had_rings = address in self.rings
         self._apply_shares(address, wanted, now)
@@ -209,7 +218,7 @@ class Placement:
             self.rings[address].polled(poll.node, poll.buckets_by_ip[address], now)
 
     def follow_answer(self, answer: RingAnswer, peers: Peers, now: float) -> None:
-        """Record in which rings another node is, and those that it speaks for."""
+        """Update the rings from a node's answer, which also covers draining nodes that have no speaker."""
         for address, buckets in answer.buckets_by_ip.items():
             # Of a formerly routed IP, no node can tell which of its connections are old.
             if self.is_formerly_routed(address) or not peers.serves_tcp(answer.node, address, self.shares.get(address)):

@@ -1,4 +1,4 @@
-"""The questions whose answers this node's rules wait for.
+"""Tracks the queries to other speakers that must be answered before this node loads its rules.
 
 A node that joins a ring knows only its last holder. It asks that node, and then the others that the answer names.
 Rules that were loaded earlier would leave those out, and so reset their connections.
@@ -31,7 +31,7 @@ class _Question:
 
 
 class Questions:
-    """Has at most one open question for each node. Call take_due() after any change, and at wake_times()."""
+    """The unanswered ring queries, at most one for each node. Call take_due() after any change, and at wake_times()."""
 
     def __init__(self, me: NodeName) -> None:
         self._me = me
@@ -73,7 +73,7 @@ class Questions:
             self._open[node].awaits_rejoin = True
 
     def rejoined(self) -> None:
-        """Take note that this node hears another."""
+        """Reset the wait of ask_on_rejoin(), because this node is in contact with another again."""
         self._rejoin_by = None
 
     def answered(self, answer: RingAnswer) -> dict[NodeName, set[IPAddress]]:

@@ -19,7 +19,7 @@ from speaker.steering.forwarding.rings import Rings
 
 @dataclass(frozen=True, slots=True)
 class Reports:
-    """A view of one moment, which changes nothing."""
+    """Builds messages and statistics from a read-only snapshot of the rings."""
 
     me: NodeName
     placement: Placement
@@ -71,13 +71,19 @@ class Reports:
         return own.progress is Progress.EMPTY or own.connections_in(rings.drained_by(self.me)) > 0
 
     def _not_loaded(self, address: IPAddress, rings: Rings) -> BucketSet:
-        """Return the buckets that this node holds, but for which it still has an outsider's rules. Those would end a lap."""
+        """Return the buckets that this node holds, but that its loaded rules still send straight to another holder.
+
+        Such rules would end a packet's way round the ring.
+        """
         if address not in self.loaded:
             return NONE
         return rings.held_by(self.me) & self.loaded[address].outside
 
     def _drained_behind(self, holder: NodeName, rings: Rings) -> BucketSet:
-        """With several rings, each holder hears only of its own buckets, so that no connection is shown twice."""
+        """Return the buckets that this node drains and whose connections it reports to `holder`.
+
+        With several rings, each holder hears only of its own buckets, so that no connection is shown twice.
+        """
         drained = rings.drained_by(self.me)
         return drained if len(rings.buckets_by_ring) == 1 else drained & rings.held_by(holder)
 

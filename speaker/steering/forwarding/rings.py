@@ -61,7 +61,7 @@ class Rings:
 
     @property
     def has_known_drain(self) -> bool:
-        """Whether another node drains that is more than a guess."""
+        """Whether another node is confirmed to be draining."""
         return any(not drain.is_guess for drain in self.drains.values())
 
     def buckets_of(self, node: NodeName) -> BucketSet:
@@ -81,7 +81,7 @@ class Rings:
         return self._where(lambda ring: len(ring) > 1)
 
     def promised(self) -> BucketSet:
-        """Return the buckets whose rings may count on this node for at least another round."""
+        """Return the buckets for which this node will keep its forwarding rules for at least another round."""
         is_leaving = self.own_drain is not None and self.own_drain.progress is not Progress.SERVING
         buckets = self.held_by(self._me) if is_leaving else self.buckets_of(self._me)
         return buckets - self._unknown
@@ -131,7 +131,10 @@ class Rings:
             self.own_drain = OwnDrain(since=now, counted_at=now, counts=self.own_drain.counts)
 
     def _with_rules_on(self, node: NodeName, now: float) -> BucketSet:
-        """A node's poll may arrive before this speaker sees the move that it is about."""
+        """Return the buckets for which a node has rules, according to the rings and its latest poll.
+
+        A node's poll may arrive before this speaker sees the move that it is about.
+        """
         polled, until = self._polled.get(node, (NONE, now))
         return self.buckets_of(node) | (polled if now < until else NONE)
 
@@ -163,13 +166,13 @@ class Rings:
     # Draining
 
     def add(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Let a node drain those of these buckets whose ring it is not in. Another node begins as a guess."""
+        """Add a node as draining to the rings of these buckets. Another node counts as a guess until it confirms."""
         if node == self._me and buckets - self.buckets_of(node):
             self._restart_own_drain(now)
         self._change(buckets, partial(_with, node), now)
 
     def add_known(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Do the same for another node that is no guess."""
+        """Add another node to the rings of these buckets, as confirmed to be draining."""
         self.add(node, buckets, now)
         if node in self.drains:
             self.drains[node].is_guess = False
@@ -232,7 +235,10 @@ class Rings:
             self.own_drain = OwnDrain(since=now, counted_at=now)
 
     def _shortened(self, ring: Ring) -> Ring:
-        """A ring that has grown too long loses a guess, or else its oldest node. The last holder and this node stay."""
+        """Return a ring trimmed to RING_MAX nodes, or only its holder if this node is not in it.
+
+        An unconfirmed node is dropped first, or else the oldest. The last holder and this node stay.
+        """
         if self._me not in ring:
             return ring[:1]
         if len(ring) <= RING_MAX:

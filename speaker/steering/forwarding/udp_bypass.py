@@ -1,4 +1,4 @@
-"""Chooses the draining nodes that an IP's datagrams pass by.
+"""Chooses the draining nodes that an IP's UDP packets skip.
 
 UDP has no SYN, so a new flow goes round the ring like an old one. A node that does not pass it on therefore costs all
 new flows, while passing it by costs only its own old ones. So invariant 1 is applied more strictly than for TCP.
@@ -20,7 +20,7 @@ from speaker.steering.forwarding.rings import Rings
 
 
 def udp_bypass(address: IPAddress, rings: Rings, without_rules: frozenset[NodeName], peers: Peers, now: float) -> UdpBypass:
-    """Return the nodes to pass by, for each port. Those `without_rules` do not steer."""
+    """Return the draining nodes that UDP packets skip, for each port. Those `without_rules` do not steer."""
     if not rings.drains:
         return NO_BYPASS
     unfit = set(without_rules)
@@ -41,7 +41,10 @@ def udp_bypass(address: IPAddress, rings: Rings, without_rules: frozenset[NodeNa
 
 
 def _with_lone_guesses(unfit: set[NodeName], rings: Rings) -> frozenset[NodeName]:
-    """A guess may have no rules, so there is no lap for guesses alone."""
+    """Return the nodes to bypass: the `unfit` ones, or all draining nodes if only unconfirmed ones remain.
+
+    An unconfirmed node may have no forwarding rules.
+    """
     remaining = [drain for node, drain in rings.drains.items() if node not in unfit]
     only_guesses_remain = rings.own_drain is None and all(drain.is_guess for drain in remaining)
     return frozenset(rings.drains if only_guesses_remain else unfit)
@@ -61,5 +64,8 @@ def _lacks_endpoint(node: NodeName, service: Service) -> bool:
 
 
 def _may_be_down(node: NodeName, peers: Peers) -> bool:
-    """A node whose speaker has left counts too, because it may be shutting down."""
+    """Return whether a node is silent or no longer a member.
+
+    A node whose speaker has left counts too, because it may be shutting down.
+    """
     return node not in peers.table.members or peers.table[node].host is Host.SILENT

@@ -36,7 +36,7 @@ class Connections:
         return frozenset(in_use)
 
     async def seed(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> None:
-        """Add the open connections in these buckets to the sets."""
+        """Copy the open connections in these buckets from conntrack into the nftables sets."""
         elements: dict[str, list[str]] = defaultdict(list)
         async for flows in self._flows_to(buckets):
             for flow in flows:
@@ -87,5 +87,8 @@ class Connections:
 
 
 def _starts_here(flow: Flow, own_clients: NetworkSet) -> bool:
-    """With IPVS the external IP is a local address, so the node connects from it."""
+    """Return whether a flow comes from this node or one of its Pods.
+
+    With IPVS the external IP is a local address, so the node connects from it.
+    """
     return flow.client in own_clients or flow.client == flow.address

@@ -16,7 +16,10 @@ QUIET_RETRIES: Final = 4
 
 
 class Job:
-    """Calls `work` whenever `wake` is set, and at the time that it returns. `changed` is called when `problem` may have changed."""
+    """A background task that retries its work after a failure.
+
+    Calls `work` whenever `wake` is set, and at the time that it returns. `changed` is called when `problem` may have changed.
+    """
 
     def __init__(self, what: str, work: Callable[[], Awaitable[float | None]], changed: Callable[[], None]) -> None:
         self.wake = asyncio.Event()

@@ -32,7 +32,10 @@ UNSEEN: Final = "no trace has shown yet that packets for Services reach nftables
 
 
 class SteeringKernel:
-    """Each `problem` is empty while that part works. `report` gets the loader's results, and `changed` all other changes."""
+    """Owns the two nftables tables of traffic steering, and the tasks that update them.
+
+    Each `problem` is empty while that part works. `report` gets the loader's results, and `changed` all other changes.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,10 @@ class SteeringKernel:
         self._avoidance_checked = asyncio.Event()
 
     def want(self, redirects: Redirects, doomed: AbstractSet[FlowGroup]) -> None:
-        """Load these redirects, and then delete the flows to the `doomed` endpoints, once for as long as they stay so."""
+        """Request that these redirects be loaded, and then the conntrack entries of the `doomed` endpoints deleted.
+
+        They are deleted only once for as long as an endpoint stays in `doomed`.
+        """
         if redirects is self._redirects and doomed is self._doomed:
             return
         self._redirects = redirects
@@ -83,7 +89,10 @@ class SteeringKernel:
 
     @property
     def proxy_problem(self) -> str:
-        """Why the Service proxy leaves no room for the rules. While no trace has arrived, one that answers is presumed to."""
+        """Why traffic steering cannot work with this node's Service proxy; empty if it can.
+
+        Until a trace has arrived, a proxy that answers health checks is presumed to be compatible.
+        """
         if self._reach is Reach.BYPASSED:
             return BYPASSED
         return "" if self._has_proxy else NO_KUBE_PROXY
@@ -114,7 +123,7 @@ class SteeringKernel:
         self._changed()
 
     async def poll_proxy(self) -> None:
-        """Make those checks, for a speaker without node health."""
+        """Poll kube-proxy's health until cancelled. Used when node health, which normally polls it, is off."""
         while True:
             self.proxy_polled(await self._proxy.get_healthz(), starting=False)
             await asyncio.sleep(PROXY_POLL_S)
@@ -184,7 +193,10 @@ class SteeringKernel:
         self.deleting.wake.set()
 
     async def _find_pods(self) -> float | None:
-        """Redirects for outside clients do not wait for this, because a large routing table takes seconds to read."""
+        """Refresh the local Pod networks if a redirect needs them, and return when to refresh them again.
+
+        Redirects for outside clients do not wait for this, because a large routing table takes seconds to read.
+        """
         if not self._redirects.own_only:
             return None
         networks = await self._pods.networks()
@@ -201,7 +213,10 @@ class SteeringKernel:
             self._deleted |= due & self._doomed
 
     async def _keep_avoiding(self) -> None:
-        """A failed update is tried again. The rules stay meanwhile, unless they have become wrong."""
+        """Keep the redirect rules loaded and their lease renewed.
+
+        A failed update is tried again. The rules stay meanwhile, unless they have become wrong.
+        """
         table = self._avoiding
         while True:
             self._avoid_wake.clear()

@@ -50,7 +50,10 @@ _EMPTY: Final = _Content({}, {}, frozenset())
 
 
 class Loader:
-    """`report` gets each result. `changed` is called when `problem` or `hears_clients` may have changed."""
+    """Loads the forwarding rules into nftables, and runs the conntrack jobs that they need.
+
+    `report` gets each result. `changed` is called when `problem` or `hears_clients` may have changed.
+    """
 
     def __init__(
         self,
@@ -97,7 +100,7 @@ class Loader:
         return self._content or _EMPTY
 
     def carry_out(self, order: orders.Order, watched: Watched, own_addresses: Collection[IPAddress]) -> None:
-        """Take a new order, and this node's addresses."""
+        """Store a new order and this node's addresses, and wake the jobs that it concerns."""
         self._order = order
         self._watched = watched
         self._to_purge.update(order.to_purge)
@@ -130,7 +133,10 @@ class Loader:
     # The rules
 
     async def _update(self) -> float | None:
-        """A rejected transaction changes nothing, so the previous rules stay in effect until an attempt succeeds."""
+        """Renew the table's lease, load the ordered rules, and return the time of the next renewal.
+
+        A rejected transaction changes nothing, so the previous rules stay in effect until an attempt succeeds.
+        """
         if self._now() >= self._renew_at:
             self._renew_at = self._now() + TICK_S
             await self._renew()
@@ -161,8 +167,9 @@ class Loader:
         return bool(_share_holders(self._in_effect.policies) - _share_holders(self._order.policies))
 
     async def _load(self, ordered: Policies) -> None:
-        """An order may take two commits. The first begins to record, and has the itineraries that are `loadable` without seeding.
+        """Load the rules for the ordered policies.
 
+        An order may take two commits. The first begins to record, and has the itineraries that are `loadable` without seeding.
         Seeding then wakes this job again, and the second commit completes the order.
         """
         if ordered == self._completed and self._watched == self._in_effect.watched:
@@ -190,7 +197,7 @@ class Loader:
         return Connections(self._table, self._conntrack, own_clients)
 
     async def _seed(self) -> None:
-        """Tell the rules about the connections that are older than they are."""
+        """Copy the connections that predate the rules from conntrack into the nftables sets."""
         seeding = self._seeding  # If the table is lost meanwhile, this reading must not count for the next one.
         if unseeded := seeding.begin_reading():
             recorded = seeding.recorded
@@ -225,7 +232,10 @@ class Loader:
         self._count_job.wake.set()
 
     async def _purge(self) -> None:
-        """Make sure that a failed node's clients get a reset. With a closed entry for their ports, they would be dropped."""
+        """Delete the closed conntrack entries of the IPs to purge, so that a failed node's clients get a reset.
+
+        With a closed entry for their ports, their packets would be dropped.
+        """
         if due := set(self._to_purge):
             await self._conntrack.delete_closed(due)
             self._to_purge -= due

@@ -17,7 +17,10 @@ _PAUSE_FACTOR: Final = 20
 
 
 class PodRoutes:
-    """`uplinks` returns the indexes of the interfaces that are known to lead to clients."""
+    """A cache of this node's Pod networks, read from the routing table.
+
+    `uplinks` returns the indexes of the interfaces that are known to lead to clients.
+    """
 
     def __init__(self, host: HostKernel, uplinks: Callable[[], Container[int]]) -> None:
         self._host = host

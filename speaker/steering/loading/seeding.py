@@ -32,7 +32,10 @@ class _Buckets:
 
 
 class Seeding:
-    """to_record() and loadable() say what to load. The other methods record what the loader has done."""
+    """Tracks which buckets' connections have been copied from conntrack into the nftables sets.
+
+    to_record() and loadable() say what to load. The other methods record what the loader has done.
+    """
 
     def __init__(self) -> None:
         self.recorded: Policies = {}
@@ -40,7 +43,10 @@ class Seeding:
         self._by_ip: dict[IPAddress, _Buckets] = {}
 
     def to_record(self, ordered: Policies) -> Policies:
-        """Return the IPs to record. One stays as long as the sets do, or its connections would remain there after their end."""
+        """Return the IPs whose connections the rules must record in the nftables sets.
+
+        An IP stays as long as the sets do, or its connections would remain there after their end.
+        """
         needed = {ip: policy for ip, policy in ordered.items() if policy.inside}
         devices = {device for policy in needed.values() for device in policy.devices}
         kept = {ip: policy for ip, policy in self.recorded.items() if devices.issuperset(policy.devices)}
@@ -69,7 +75,7 @@ class Seeding:
         return {ip: buckets.reading for ip, buckets in self._by_ip.items() if buckets.reading}
 
     def end_reading(self) -> None:
-        """Record that those connections are in the sets."""
+        """Mark the buckets of begin_reading() as seeded: their connections are now in the nftables sets."""
         for buckets in self._by_ip.values():
             buckets.seeded |= buckets.reading
             buckets.reading = NONE

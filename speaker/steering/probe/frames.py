@@ -36,7 +36,7 @@ _BODY: Final = struct.Struct(f"!4sBB??QQ{ASKED_MAX}Q")
 
 
 class ProbeStep(IntEnum):
-    """A test is HELLO, HERE, PROBE, RECEIVED."""
+    """The type of a steering probe frame. A test exchanges HELLO, HERE, PROBE and RECEIVED, in that order."""
 
     HELLO = 1
     DISCOVER = 2
@@ -47,7 +47,9 @@ class ProbeStep(IntEnum):
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """`sender` and the nodes that are `asked` to answer are node_id()s. An answer repeats `number`.
+    """A decoded steering probe frame.
+
+    `sender` and the nodes that are `asked` to answer are node_id()s. An answer repeats `number`.
 
     `unnumbered` says that the sender has no address of this IP `version` on the link. `arp_flux` says that another of its
     interfaces may answer ARP for its address there. Release 0.6 takes that byte for padding.

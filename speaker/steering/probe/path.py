@@ -33,7 +33,7 @@ SILENT_ATTEMPTS: Final = 3
 
 
 class LinkVerdict(StrEnum):
-    """What is known about a link."""
+    """The result of the steering probes on a link."""
 
     UNTESTED = "untested"
     PASSES = "passes"
@@ -44,8 +44,9 @@ class LinkVerdict(StrEnum):
 
 
 class SteeringPath:
-    """Call attempt() at `due_at` and received() for each frame, and send what they return. Nodes are known by their node_id().
+    """The state machine that probes one link and IP family.
 
+    Call attempt() at `due_at` and received() for each frame, and send what they return. Nodes are known by their node_id().
     Unless `probing`, it only answers, and looks for peers if the link has no address.
     """
 
@@ -85,7 +86,7 @@ class SteeringPath:
 
     @property
     def sends(self) -> bool:
-        """Whether attempts are made."""
+        """Whether this node sends test frames on the link."""
         return self.link.up and self.link.carrier and (self._probing or self.unnumbered)
 
     @property
@@ -95,7 +96,7 @@ class SteeringPath:
 
     @property
     def settled(self) -> bool:
-        """Whether no result is to be expected within moments."""
+        """Whether the fast initial attempts are over or unnecessary, so that no result is imminent."""
         return not self.sends or self._resting or self._attempts > FAST_ATTEMPTS
 
     @property
@@ -134,7 +135,9 @@ class SteeringPath:
         self.due_at = min(self.due_at, now)
 
     def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool, heard_at: float = -inf) -> Frame:
-        """Ask the peers that have answered, and then the next of `peers`.
+        """Start an attempt, and return its HELLO or DISCOVER frame.
+
+        It addresses the peers that have answered, and then the next of `peers`.
 
         `expected` says that those are known to listen here. `heard_at` is when memberlist last heard any other node. News of a
         node that is cut off altogether would reach the others only when it is outdated.

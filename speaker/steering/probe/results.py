@@ -25,7 +25,9 @@ _PROBLEMS: Final = {
 
 
 class Results(msgspec.Struct, frozen=True):
-    """Nothing is forwarded on the links that have `failed`. `macs` has the peers that are reached without an IP address.
+    """The combined results of the steering probes on all links.
+
+    Nothing is forwarded on the links that have `failed`. `macs` has the peers that are reached without an IP address.
 
     `problem` says why a pool cannot be steered. `untested` says why it is steered without proof.
     """
@@ -44,7 +46,7 @@ class Results(msgspec.Struct, frozen=True):
 def summarize(
     targets: Mapping[Key, Target], paths: Mapping[Key, SteeringPath], names: Mapping[int, NodeName], awaited: Container[Key]
 ) -> Results:
-    """Return the results. The `awaited` links are untested although a peer should answer there.
+    """Combine the verdicts of all links. The `awaited` links are untested although a peer should answer there.
 
     If a range is expected on several links, one that passes outweighs those without a peer, but not one with a filter.
     """

@@ -32,7 +32,9 @@ UNRESOLVED_MAX: Final = 3
 
 
 class Probes:
-    """Keep run() running, and call services_changed() and follow(). `changed` is called when there are new `results`.
+    """Sends and answers the steering probes on all links.
+
+    Keep run() running, and call services_changed() and follow(). `changed` is called when there are new `results`.
 
     `settled` is set when the first tests are over, after about a second at most. They need no memberlist, so a speaker that
     restarts has its evidence before it joins. `heard_at` returns when memberlist last heard another node.
@@ -75,11 +77,11 @@ class Probes:
         self._logged = ""
 
     def services_changed(self, services: Collection[ServiceKey]) -> None:
-        """Take note of the Services that may differ in the next world."""
+        """Record changed Services, to be examined with the next snapshot."""
         self._changed_services.update(services)
 
     def follow(self, world: World) -> None:
-        """Take note of the world, once the caches have synced."""
+        """Store a new snapshot, and wake run() if the links to probe may have changed. Call it once the caches have synced."""
         before = self._world
         self._world = world
         self._started.set()
@@ -128,7 +130,10 @@ class Probes:
                 port.close()
 
     def _sync(self) -> None:
-        """A path lasts as long as its interface, because connections may still drain where nothing is announced any more."""
+        """Update the probed links, their state machines and their sockets from the snapshot.
+
+        A path lasts as long as its interface, because connections may still drain where nothing is announced any more.
+        """
         world = self._world
         now = self._now()
         inputs = (world.cluster.config, world.cluster.nodes, world.links, self._routed_pools)
@@ -170,14 +175,20 @@ class Probes:
                 self._paths[key].doubt(self._now())
 
     def _may_have_arp_flux(self, link: Link) -> bool:
-        """Only a node that announces an IP learns which of its interfaces share a segment, so any may."""
+        """Return whether another interface may answer ARP requests for this link's addresses.
+
+        Only a node that announces an IP learns which of its interfaces share a segment, so any may.
+        """
         live_links = [other for other in self._world.links if other.carrier]
         usable_links = (other for other in live_links if interfaces.unusable_reason(other) is None)
         fluxes = (reverse_path.arp_flux([(link, other)], self._host.read_sysctl) for other in usable_links)
         return not link.routed_elsewhere and any(fluxes)
 
     def _bridge_ports(self, key: Key) -> list[Link]:
-        """Return the oldest, because the uplinks come before the ports of virtual machines, and each costs a socket."""
+        """Return the oldest ports of a bridge, at most BRIDGE_PORTS_MAX.
+
+        Uplinks are created before the ports of virtual machines, and each port costs a socket.
+        """
         bridge = self._paths[key].link
         ports = (replace(link, pvid=bridge.pvid) for link in self._world.links if link.bridge == bridge.index)
         return sorted(ports, key=lambda link: link.index)[:BRIDGE_PORTS_MAX]
@@ -196,7 +207,10 @@ class Probes:
         return self._ports.get(key)
 
     def _attempt(self, key: Key) -> None:
-        """Each node begins with those that follow it by name, so that none has to answer all."""
+        """Send the next attempt on a link to the peers that should be there.
+
+        Each node begins with those that follow it by name, so that none has to answer all.
+        """
         me = self._world.me
         target = self._targets[key]
         witnesses = list(targets.witnesses(target, self._world))

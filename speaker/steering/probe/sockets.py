@@ -27,7 +27,7 @@ _DESTINATION_OFFSET: Final = {4: bpf.IPV4_TARGET_OFFSET, 6: bpf.IPV6_DESTINATION
 
 
 class ProbePort(Protocol):
-    """What steering probes need from a Port."""
+    """The interface for sending steering probe frames on one link. Port implements it."""
 
     def send(self, frame: bytes) -> None:
         """Send a frame."""
@@ -67,7 +67,10 @@ class Port:
         self._others.close()
 
     def send(self, frame: bytes) -> None:
-        """Send a frame. An error is one more way to lose it, and no HERE invites a probe that could not be received."""
+        """Send a frame, and treat an error as packet loss.
+
+        The probe sockets are opened before a HERE is sent, so that the probe which it invites can be received.
+        """
         decoded = decode(frame)
         kind = None if decoded is None else decoded.kind
         with suppress(OSError):
@@ -107,7 +110,10 @@ class Port:
             opened.close()
 
     def _read(self) -> None:
-        """Probes come first: one would count as dropped if a later frame were answered before it."""
+        """Read the waiting frames from all sockets.
+
+        Probes come first: one would count as dropped if a later frame were answered before it.
+        """
         self._read_from([*self._probes, self._others])
 
     def _read_from(self, sources: Sequence[socket.socket]) -> None:

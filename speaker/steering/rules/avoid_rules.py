@@ -26,7 +26,10 @@ _HOOKS: Final = {
 
 
 def _text(address: IPAddress) -> str:
-    """str() would take ten times as long to shorten an IPv6 address, and there may be tens of thousands."""
+    """Format an IP for nftables, without shortening IPv6.
+
+    str() would take ten times as long to shorten an IPv6 address, and there may be tens of thousands.
+    """
     return str(address) if address.version == 4 else address.packed.hex(":", 2)
 
 

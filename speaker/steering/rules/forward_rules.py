@@ -188,7 +188,7 @@ class _TableBuilder:
             self.hook(stem, group.device, addresses, self._record(stem, group))
 
     def _record(self, stem: str, group: _Group) -> str:
-        """Return a verdict that follows the connections which stay on this node."""
+        """Return an nftables verdict that records, in the sets, the connections that this node serves."""
         tcp = group.family.fingerprint("tcp")
         udp = group.family.fingerprint("udp")
         keep_open = f"update @open {{ {tcp} timeout {_idle_s(group.policy)}s }}"
@@ -304,7 +304,10 @@ class _TableBuilder:
         return self._chain("to", rules)
 
     def _later_fragments(self, group: _Group, itineraries: list[Itinerary], find: str) -> str:
-        """They have no ports, and follow the first fragment. Of UDP they may overtake it, unless a node drains."""
+        """Return the nftables verdict for IP fragments after the first.
+
+        They have no ports, and follow the first fragment. UDP fragments may overtake it, unless a node drains.
+        """
         family = group.family
         hops = dict.fromkeys(to for itinerary in itineraries for to in itinerary.hops)
         rules = [

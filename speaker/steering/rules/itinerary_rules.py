@@ -26,7 +26,7 @@ AFTER_ALL_LAPS: Final = ROUND_THE_RING - RING_MAX
 
 
 class Rule(NamedTuple):
-    """The packets that `match` go `to` a neighbor, with at most this `ttl`. Without a neighbor, they stay here."""
+    """A forwarding rule: packets that `match` go `to` a neighbor, with at most this `ttl`, or stay here if `to` is None."""
 
     match: str
     to: Hop | None = None
@@ -43,7 +43,10 @@ def rules_of(itinerary: Itinerary, policy: Policy, family: FamilySyntax, protoco
 
 
 def _lowest_ttl_to_holder(itinerary: Itinerary, stance: Stance) -> int:
-    """Two nodes that take each other for the holder pass a packet to and fro. The one with the higher limit keeps it."""
+    """Return the lowest TTL at which a packet is still forwarded to its bucket's holder.
+
+    Two nodes that take each other for the holder pass a packet to and fro. The one with the higher limit keeps it.
+    """
     match stance:
         case Stance.ACCEPTS:
             return ROUND_THE_RING - _tcp_hops(itinerary.tcp.size)
@@ -81,7 +84,10 @@ def _tcp_hops(ring_size: int) -> int:
 
 
 def _udp_rules(itinerary: Itinerary, policy: Policy, family: FamilySyntax) -> list[Rule]:
-    """Every new UDP flow goes round the ring too, so there is only one lap."""
+    """Return the rules that forward UDP packets to the holder, and then round the ring.
+
+    Every new UDP flow goes round the ring too, so there is only one lap.
+    """
     rules = []
     if policy.udp or policy.has_shares:
         rules += _first_to_holder(itinerary, family)
@@ -91,7 +97,10 @@ def _udp_rules(itinerary: Itinerary, policy: Policy, family: FamilySyntax) -> li
 
 
 def _first_to_holder(itinerary: Itinerary, family: FamilySyntax) -> list[Rule]:
-    """The second hop is for a sender that has not seen the latest move."""
+    """Return the rule that forwards a packet to its bucket's holder on its first or second hop.
+
+    The second hop is for a sender that has not seen the latest move.
+    """
     if itinerary.holder is None:
         return []
     return [Rule(f"{family.ttl} >= {TO_HOLDER - 1}", itinerary.holder, TO_HOLDER)]
@@ -114,7 +123,7 @@ def _round_the_ring(itinerary: Itinerary, lap: Lap, hops: int, family: FamilySyn
 
 
 def _too_early(lap: Lap, hops: int) -> range:
-    """Return after how many hops the holder takes a packet for one that has missed a node: one short of each lap.
+    """Return the hop counts at which a packet that is back at the holder has skipped a node: one short of each lap.
 
     An even earlier packet goes on as usual. It may come from a new holder that this node has not heard of.
     """
