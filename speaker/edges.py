@@ -56,7 +56,10 @@ class MakeHttpServer(Protocol):
 
 @dataclass(frozen=True, kw_only=True)
 class Edges:
-    """The subsystems pass each component the edges that it needs."""
+    """The speaker's interfaces to the outside: the API server, the kernel, sockets and child programs.
+
+    The subsystems pass each component the edges that it needs.
+    """
 
     # Kubernetes and the other speakers.
     api: KubeClient

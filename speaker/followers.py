@@ -1,4 +1,7 @@
-"""What the reconcile loop tells the parts that act on its decisions, but take none of them."""
+"""The hook interface of the reconcile loop, for components that act on its decisions but make none.
+
+Node health, stand-ins, the return path and traffic steering subclass Follower in subsystems/, and reconcile.py calls them.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ class Change(NamedTuple):
 
 
 class Follower:
-    """Overrides the steps that concern it. Each is called in every iteration, and isolates its own exceptions."""
+    """Base class for reconcile callbacks.
+
+    A subclass overrides the hooks that it needs. Each is called in every iteration, and must catch its own exceptions.
+    """
 
     def needs_bgp_configuration(self) -> bool:
         """Return whether the first plan should wait a moment for the caches of the BGP resources."""
@@ -29,10 +35,13 @@ class Follower:
         return False
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Follow a new snapshot, in which these Services have changed. `bgp_sessions` says which are established."""
+        """Handle a new snapshot, in which these Services have changed. `bgp_sessions` says which are established."""
 
     def before_announcing(self, services: Sequence[ServiceKey], changes: Sequence[Change], *, all_decided: bool) -> None:
-        """Prepare for the decisions about a batch of `services`. `all_decided` says that no Service waits for its decision."""
+        """Handle the decisions about a batch of `services` before layer 2 applies them.
+
+        `all_decided` says that no Service waits for its decision.
+        """
 
     def after_announcing(self, changes: Sequence[Change]) -> None:
-        """Follow the decisions that layer 2 has just applied."""
+        """Handle the decisions that layer 2 has just applied."""

@@ -46,7 +46,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class _Judgement(NamedTuple):
-    """What one Service adds to the Candidates that it selects."""
+    """How one Service affects the marking of its Pods: its objection, if any, and whether it is UDP or Local."""
 
     objection: str
     udp: bool
@@ -72,7 +72,10 @@ def _served_by(group: Group, _world: World, node: NodeName) -> _ServedServices |
 
 
 class PodSelection:
-    """The choice for one dead node. Endpoints on other `unreachable` nodes do not count as remaining."""
+    """Selects the Pods of one dead node that may be set not ready.
+
+    Endpoints on other `unreachable` nodes do not count as remaining.
+    """
 
     def __init__(self, node: str, unreachable: AbstractSet[str], services: Services, world: World, lb_class: str) -> None:
         self._node = NodeName(node)
@@ -128,12 +131,18 @@ class PodSelection:
         return _Judgement(self._objection(service, surviving), _has_udp_flows(service), self._is_local(service))
 
     def _is_local(self, view: Service) -> bool:
-        """Such a Service's IP leaves a dead node without a mark, so its external clients gain nothing from an early one."""
+        """Return whether a Service is one of our LoadBalancer Services with externalTrafficPolicy Local.
+
+        Such a Service's IP leaves a dead node without a mark, so its external clients gain nothing from an early one.
+        """
         service = self._world.services.get(ServiceKey(view.key))
         return service is not None and service.policy is TrafficPolicy.LOCAL
 
     def _in_scope(self, service: Service | None, scope: Scope) -> bool:
-        """Under internalTrafficPolicy Local no other endpoint can take a Pod's clients, so such a Service gains nothing."""
+        """Return whether fast failover covers a Service.
+
+        Under internalTrafficPolicy Local no other endpoint can take a Pod's clients, so such a Service gains nothing.
+        """
         if service is None:
             return False
         may_gain = service.spec.internal_traffic_policy != "Local"

@@ -1,4 +1,4 @@
-"""The only door from the speaker's core to its optional parts. A part is imported when its name is first used here.
+"""Lazy imports of the speaker's optional parts, and the core's only access to them. Each loads at its first use.
 
 So write `optional.Steering(...)` where a setting or the configuration has asked for it, and never `from speaker.optional import ...`.
 Annotations are not evaluated, so they load nothing.

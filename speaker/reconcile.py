@@ -57,7 +57,7 @@ _TIMER_SLACK_S = 0.01
 
 @dataclass
 class _Batch:
-    """What the decisions of one batch ask of layer 2."""
+    """The layer 2 changes that result from one batch of decisions."""
 
     services: Sequence[ServiceKey]
     changes: list[Change] = field(default_factory=list)
@@ -165,7 +165,10 @@ class Reconciler:
         return True
 
     def _awaits_bgp_caches(self) -> bool:
-        """The wait is short, because layer 2 must not depend on them."""
+        """Return whether the first plan must still wait for the caches of the BGP resources.
+
+        The wait is short, because layer 2 must not depend on them.
+        """
         are_needed = any(follower.needs_bgp_configuration() for follower in self._followers)
         if not are_needed or self._observer.stores.bgp_known:
             return False

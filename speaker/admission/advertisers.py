@@ -29,7 +29,10 @@ _FROM_WATCH_CACHE: Final = "0"
 
 
 class AdvertiserLookup:
-    """Keep run() running. It makes one request at a time, and calls `on_answer` with an IP of each Service in it."""
+    """Reads ServiceBGPStatus objects on demand, to find the nodes that advertise a Service.
+
+    Keep run() running. It makes one request at a time, and calls `on_answer` with an IP of each Service in it.
+    """
 
     def __init__(self, client: KubeClient, namespace: str, on_answer: Callable[[IPAddress], None]) -> None:
         self._client = client
@@ -40,12 +43,12 @@ class AdvertiserLookup:
         self._wake = asyncio.Event()
 
     def ask(self, service: Service) -> None:
-        """Look a Service up once."""
+        """Queue one lookup of the nodes that advertise a Service."""
         self._asked[service.key] = service.addresses[0]
         self._wake.set()
 
     def answer(self, key: ServiceKey) -> Advertisers:
-        """Return the last answer; empty if there is none."""
+        """Return the nodes and peers that advertised a Service at its last lookup; empty if there was none."""
         return self._answers.get(key, ())
 
     def forget(self, key: ServiceKey) -> None:
@@ -54,7 +57,7 @@ class AdvertiserLookup:
         self._answers.pop(key, None)
 
     async def run(self) -> None:
-        """Answer until cancelled."""
+        """Process the queued lookups until cancelled."""
         while await self._wake.wait():
             keys = list(islice(self._asked, SERVICES_PER_REQUEST))
             if not keys:

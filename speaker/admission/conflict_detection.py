@@ -28,7 +28,9 @@ FIRST_WRITE_S: Final = 15.0
 
 
 class ConflictDetector:
-    """Drives `state`. `make_prober` takes a schedule and the callback for its results; `on_change` is called with each probed IP.
+    """Runs IP conflict detection: sends the probes that `state` asks for, and publishes the conflicts.
+
+    `make_prober` takes a schedule and the callback for its results; `on_change` is called with each probed IP.
 
     `annotate` writes annotations of the ConfigurationState. While `can_annotate` is false, because RBAC forbids the write,
     nothing is probed: the Service would not get another IP. `conditions` returns the conditions of a Service.

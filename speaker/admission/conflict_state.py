@@ -46,7 +46,7 @@ class ForeignOwner(msgspec.Struct, frozen=True):
 
 
 class ConflictState:
-    """State machine: sync(), follow(), release(), handle(), tick(), wake_at(). Times are seconds on a monotonic clock.
+    """The state machine that tracks which IPs need a conflict probe. Times are seconds on a monotonic clock.
 
     `taken` holds the IPs in use by foreign hosts.
     """

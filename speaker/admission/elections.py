@@ -11,7 +11,10 @@ from speaker.decide.reason import Reason
 
 
 class Elections:
-    """Most IPs have one Service, so the indexes exist only from the second on."""
+    """The election results of all Services on one IP.
+
+    Most IPs have one Service, so the indexes exist only from the second on.
+    """
 
     __slots__ = ("_by_service", "_index", "_ip")
 
@@ -47,7 +50,7 @@ class Elections:
             self._index.remove(before)
 
     def examples(self) -> list[Decision]:
-        """Return the first election, and where they exist one with endpoints, one with a winner and one that is won here.
+        """Return a few representative elections: the first, one with endpoints, one with a winner and one that is won here.
 
         admit() gives the same verdict for these as for all.
         """

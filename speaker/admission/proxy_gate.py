@@ -30,7 +30,10 @@ _SERVES: Final = re.compile(rb'"localEndpoints": *[1-9]')
 
 @dataclass
 class _GroupWait:
-    """The `latest` deadline of a group. One that `has_unasked` Services has not started to wait."""
+    """The wait for kube-proxy of a group of Services that share IPs.
+
+    It ends at the `latest` deadline. A group that `has_unasked` Services has not started to wait.
+    """
 
     latest: float = 0.0
     has_unasked: bool = False
@@ -38,7 +41,10 @@ class _GroupWait:
 
 
 class ProxyGate:
-    """Keep run() running. `own_ips` returns the node's addresses; `has_proxy`, whether a closed port means that it is behind."""
+    """Polls the local kube-proxy until it serves a Service, so that the announcement can wait for that.
+
+    Keep run() running. `own_ips` returns the node's addresses; `has_proxy`, whether a closed port means that it is behind.
+    """
 
     def __init__(
         self,
@@ -85,7 +91,7 @@ class ProxyGate:
         return self._now() + READY_WAIT_S if wait.has_unasked else wait.latest
 
     def ask_about_group(self, service: Service, world: World) -> None:
-        """Call ask() for all Services that move with this one."""
+        """Start polling kube-proxy for all Services that share IPs with this one."""
         group = sharing.linked_group(service, world)
         if self._wait_of(group).asked:
             return
@@ -156,7 +162,7 @@ class ProxyGate:
             await asyncio.sleep(0 if any(done) else 1 / POLLS_PER_SECOND)
 
     async def _poll(self, service: Service, ip: IPAddress) -> bool:
-        """Ask once; return whether the wait is over."""
+        """Poll kube-proxy once for a Service's IP; return whether the wait is over."""
         key = service.key
         serves = await self._serves(service, ip.version)
         if self._to_ask.pop((key, ip), None) is None:
@@ -169,7 +175,10 @@ class ProxyGate:
         return True
 
     async def _serves(self, service: Service, version: int) -> bool:
-        """The port is open only in the Service's family, and --nodeport-addresses may restrict it to any of the node's addresses."""
+        """Return whether kube-proxy serves a Service in one IP family, according to its healthCheckNodePort.
+
+        The port is open only in the Service's family, and --nodeport-addresses may restrict it to any of the node's addresses.
+        """
         own_ips = dict.fromkeys(own for own in self._own_ips() if own.version == version)
         for own in own_ips:
             response = await self._proxy.get_service_health(own, service.proxy_port)

@@ -26,14 +26,20 @@ RULES_POLL_S: Final = 0.1
 
 
 def _others_may_steer(world: World) -> bool:
-    """Where no node steers, as with a proxy that has no health port, there are no shares whose rules could be awaited."""
+    """Return whether any node may be running traffic steering.
+
+    Where no node steers, as with a proxy that has no health port, there are no shares whose rules could be awaited.
+    """
     if world.join_wait:
         return True
     return any(health.steers is not Steers.NO for health in world.cluster.health.values())
 
 
 class RouteAdmission:
-    """The announcer passes each decision through admit(). Layer 2's `admission` has the timer, which serves both protocols."""
+    """Delays a BGP route until this node can serve it, and its withdrawal until another node advertises.
+
+    The announcer passes each decision through admit(). Layer 2's `admission` has the timer, which serves both protocols.
+    """
 
     def __init__(self, admission: Admission, proxy_gate: ProxyGate, advertisers: AdvertiserLookup) -> None:
         self._admission = admission
@@ -59,7 +65,7 @@ class RouteAdmission:
         return after
 
     def _advertised(self, world: World) -> dict[IPAddress, bool]:
-        """Return whether any Service on a shared IP advertises it, as far as that is known. Each of them needs to know."""
+        """Return this snapshot's cache of whether any Service on a shared IP advertises it. Each of them needs to know."""
         return memo.table(self._memo_owner, world)
 
     def _admit(
@@ -87,7 +93,7 @@ class RouteAdmission:
         return advertised[ip]
 
     def forget(self, key: ServiceKey) -> None:
-        """End all that a Service waits for."""
+        """Cancel a Service's waits for forwarding rules and for a route handover."""
         self._rules_deadlines.pop(key, None)
         self._end_handover(key)
 

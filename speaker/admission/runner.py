@@ -38,7 +38,10 @@ class SteeringRules(Protocol):
 
 
 class Admission:
-    """The reconcile loop calls sync() with each snapshot, and then decide() for each Service that may have changed."""
+    """Decides whether this node may announce the layer 2 IPs that it wins, and runs the checks for that.
+
+    The reconcile loop calls sync() with each snapshot, and then decide() for each Service that may have changed.
+    """
 
     def __init__(
         self,
@@ -65,7 +68,7 @@ class Admission:
         self._recheck_at: dict[IPAddress, float] = {}
 
     def recheck(self, ip: IPAddress, at: float = 0.0) -> None:
-        """Have the Services that move with an IP decided again for both protocols, by default at once."""
+        """Schedule a new layer 2 and BGP decision for all Services that are linked to an IP, by default at once."""
         self._recheck_at[ip] = min(at, self._recheck_at.get(ip, at))
         self._timer.no_later_than(at)
 
@@ -83,7 +86,7 @@ class Admission:
         return set(world.services) if self._split_brain.update(speakers) else due
 
     def decide(self, key: ServiceKey) -> Decision | None:
-        """Run a Service's election, and return what the verdicts on its IPs leave of it; None if the Service is gone."""
+        """Run a Service's election and admission checks, and return the resulting decision; None if the Service is gone."""
         before = self._plan.decisions.get(key)
         service = self._world.services.get(key)
         election = None if service is None else decide(service, self._world)

@@ -29,7 +29,10 @@ REPROBE_BATCH: Final = 20
 
 
 class SplitBrainGuard:
-    """`make_prober` takes a schedule and the callback for its results. `on_change` is called with an IP that has a new result."""
+    """Probes the IPs that this node wins while it cannot join other speakers, to find those that they announce.
+
+    `make_prober` takes a schedule and the callback for its results. `on_change` is called with an IP that has a new result.
+    """
 
     def __init__(self, make_prober: Callable[..., AddressProber], on_change: Callable[[IPAddress], None]) -> None:
         self.unreached = ""

@@ -40,7 +40,10 @@ class BfdProcess:
     """Runs the BFD process with the sessions passed to want(). Call run(), and leave() at shutdown."""
 
     def __init__(self, log: Logger, on_notification: Callable[[Notification], None], spawner: Programs) -> None:
-        """`on_notification` receives every message from the process."""
+        """Set up the supervisor, without starting the process.
+
+        `on_notification` receives every message from the process.
+        """
         self._log = log
         self._on_notification = on_notification
         self._spawner = spawner

@@ -42,10 +42,16 @@ _DEFAULT_VRF_INDEX = 0
 
 
 class BfdEngine:
-    """Call start(), then apply() for each change, then shutdown() and close()."""
+    """Runs this node's BFD sessions on UDP sockets.
+
+    Call start(), then apply() for each change, then shutdown() and close().
+    """
 
     def __init__(self, on_report: Callable[[SessionChanged | Forget], None], on_fault: Callable[[BfdPath, str], None]) -> None:
-        """`on_report` receives state changes and session ends; `on_fault` receives each new socket error of a path."""
+        """Create an engine without sessions or sockets.
+
+        `on_report` receives state changes and session ends; `on_fault` receives each new socket error of a path.
+        """
         self.hub = Hub(random.random, lambda: secrets.randbits(32))
         self._on_report = on_report
         self._on_fault = on_fault

@@ -140,7 +140,10 @@ class Hub:
     """
 
     def __init__(self, random: Callable[[], float], discriminators: Callable[[], int]) -> None:
-        """`random` returns floats in [0, 1); `discriminators` returns random 32-bit numbers (0 and used ones are skipped)."""
+        """Create a hub without sessions.
+
+        `random` returns floats in [0, 1); `discriminators` returns random 32-bit numbers (0 and used ones are skipped).
+        """
         self._random = random
         self._last_jitter = random()
         self._jitter_drawn_at = 0.0

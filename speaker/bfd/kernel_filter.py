@@ -56,7 +56,10 @@ class ArrivalClock:
     """
 
     def __init__(self, now: float, wall: float) -> None:
-        """`now` and `wall` are the same moment on the monotonic clock and on the wall clock."""
+        """Measure the initial offset between the two clocks.
+
+        `now` and `wall` are the same moment on the monotonic clock and on the wall clock.
+        """
         self._offset = now - wall
         self._previous_offset = self._offset
         self._now = now

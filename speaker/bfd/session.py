@@ -125,10 +125,13 @@ Effect = SendPacket | Changed | Ignored | Ended
 
 
 class Session:
-    """State machine: handle(), tick(), wake_at(). Times are seconds on a monotonic clock."""
+    """The state machine of one BFD session. Call handle(), and tick() at wake_at(). Times are monotonic seconds."""
 
     def __init__(self, timers: Timers, discriminator: int, random: Callable[[float], float]) -> None:
-        """`discriminator` must be unique and nonzero; `random` returns the jitter in [0, 1) for a given time."""
+        """Create a session in the state Down.
+
+        `discriminator` must be unique and nonzero; `random` returns the jitter in [0, 1) for a given time.
+        """
         self.discriminator = discriminator
         self.timers = timers
         self.state = SessionState.DOWN
@@ -208,7 +211,7 @@ class Session:
                 return self._resume(peer_discriminator, now)
 
     def tick(self, now: float) -> list[Effect]:
-        """Send or expire what is due."""
+        """Expire the detection timer and send the periodic packet, if either is due."""
         effects: list[Effect] = []
         if self._expires_at is not None and self._expires_at <= now:
             effects += self._expire(now)
@@ -272,7 +275,10 @@ class Session:
         self._old_min_rx_us = 0
 
     def _before_interval_change(self, now: float) -> None:
-        """Judge the pause so far by the old interval. A shorter one would invent a stall, and a longer one would hide it."""
+        """Check for a stall of this process before the transmit interval changes.
+
+        A shorter new interval would invent a stall, and a longer one would hide it.
+        """
         self._record_stall(now)
         self._interval_since = now
 

@@ -35,7 +35,7 @@ _READY: Final = ("Ready", "True")
 
 
 class Outcome(msgspec.Struct):
-    """The Pods that one attempt marked, those it left alone with the reason, and the requests that failed.
+    """The result of one attempt to set Pods not ready: those marked, those skipped with the reason, and failed requests.
 
     `deferred` says that some Pods are left for a later attempt, because the node may only be paused.
     """
@@ -57,7 +57,7 @@ async def check_permission(client: KubeClient, namespace: str) -> None:
 
 
 async def choose(selection: PodSelection, slices: Iterable[EndpointSlice], scope: Scope) -> set[Candidate]:
-    """Return the selection's candidates. Slices may list thousands of Pods, so other tasks run in between."""
+    """Return the dead node's Pods that may be set not ready. Slices may list thousands, so other tasks run in between."""
     candidates = set()
     for candidate in selection.candidates(slices, scope):
         candidates.add(candidate)
@@ -67,7 +67,7 @@ async def choose(selection: PodSelection, slices: Iterable[EndpointSlice], scope
 
 
 class Marker:
-    """One attempt at one node. `still_dead` is consulted before every write."""
+    """One attempt to set the Pods of a dead node to not ready. `still_dead` is consulted before every write."""
 
     def __init__(self, client: KubeClient, selection: PodSelection, mark: Mark, still_dead: Callable[[], bool]) -> None:
         self._client = client
@@ -79,7 +79,7 @@ class Marker:
         self._unmarked: dict[str, set[Candidate]] = {}
 
     async def run(self, cached: Collection[EndpointSlice], scope: Scope) -> Outcome:
-        """Mark the Pods behind our IPs, then those behind routes or of annotated Services, then the rest.
+        """Set the Pods not ready: first those behind our IPs, then those behind routes or annotated Services, then the rest.
 
         A failed request affects only its own Pod or namespace.
         """

@@ -36,8 +36,9 @@ class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", ta
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """Mark the node's Pods, then call marked(). `written` collects their UIDs over all attempts of one incident.
+    """Effect: set the node's Pods to not ready, then call marked().
 
+    `written` collects their UIDs over all attempts of one incident.
     While the node `may_be_paused`, Pods that a false mark would harm are left for later (see lost_pods.Candidate).
     """
 
@@ -130,7 +131,7 @@ class Quorum:
             incident.failures += 1
 
     def tick(self, now: float) -> list[Effect]:
-        """Do what is due."""
+        """Open and close the incidents of lost nodes, and return the votes to send and the marking to start."""
         watches = self._watches(now)
         ended = [node for node, incident in self._incidents.items() if watches.get(node) is not incident.watch]
         for node in ended:
@@ -247,7 +248,10 @@ class Quorum:
         return [self._send(self._coordinators(), vote)]
 
     def _is_due(self, vote: Vote, incident: _Incident, now: float) -> bool:
-        """Vote after each own probe. What a speaker was only told is sent if it is, or was, a reason to mark."""
+        """Return whether to send this vote now.
+
+        A speaker votes after each probe of its own. A second-hand finding is sent if it is, or was, a reason to mark Pods.
+        """
         watch = incident.watch
         finding_is_stale = now - watch.checked_at > self._hosts.fresh_s
         if finding_is_stale:

@@ -38,7 +38,10 @@ SELF_CHECK_S: Final = 30.0
 
 
 class FastFailover:
-    """Keep run() running."""
+    """Votes with the other speakers on dead nodes, and sets their Pods to not ready.
+
+    Keep run() running.
+    """
 
     def __init__(
         self,
@@ -116,7 +119,10 @@ class FastFailover:
         return SelfCheck(self._permitted, unanswered)
 
     async def _check_permission(self) -> None:
-        """Check at startup. Only coordinators check again without cause, since every check is a write in the audit log."""
+        """Check that this speaker may patch Pod statuses, at startup and until it may.
+
+        After that only coordinators repeat the check, since each is a write in the audit log.
+        """
         check = partial(check_permission, self._client, self._namespace)
         while True:
             if not self._permitted or self._quorum.coordinates():
@@ -133,7 +139,7 @@ class FastFailover:
             await asyncio.sleep(SELF_CHECK_S)
 
     async def _check_probes(self) -> None:
-        """Send the control probes of an incident beforehand. Without a reply to them, this speaker would abstain."""
+        """Check periodically that live hosts answer this speaker's probes. Without such replies it would abstain from votes."""
         while True:
             self._joined.clear()
             controls = self._hosts.watch.controls()

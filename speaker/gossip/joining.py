@@ -94,7 +94,7 @@ class Join(msgspec.Struct, frozen=True):
 
 
 class Released(msgspec.Struct, frozen=True):
-    """From now on the speaker may announce."""
+    """Effect: the wait to join memberlist is over, and the speaker may announce IPs."""
 
     cause: ReleaseCause
     detail: str
@@ -104,7 +104,7 @@ Effect = Join | Released
 
 
 class JoinState:
-    """A state machine: call handle() for each event and tick() at wake_at().
+    """The state machine that joins the memberlist cluster. Call handle() for each event and tick() at wake_at().
 
     `rng` picks the Pods to contact: if all speakers of a large cluster contacted the same few, those would be overloaded.
     """
@@ -174,7 +174,7 @@ class JoinState:
         return effects + self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
-        """Do everything that is due at `now`."""
+        """Return the join attempts that are due, and Released once the speaker may announce."""
         effects: list[Effect] = []
         if self._next_round_at is not None and now >= self._next_round_at:
             self._begin_round(now)
@@ -200,7 +200,7 @@ class JoinState:
         return min(times, default=None)
 
     def _release_times(self) -> list[float]:
-        """Return the times at which waiting alone may release this speaker."""
+        """Return the deadlines at which this speaker may stop waiting for other members and begin to announce."""
         times = []
         if self._alone_since is not None:
             times.append(self._alone_since + ALONE_S)

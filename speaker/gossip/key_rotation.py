@@ -23,7 +23,10 @@ REMEDY: Final = "restart the speakers to revoke earlier keys"
 
 
 class KeyRotation:
-    """`secrets` returns the base64 value of `secretkey` for each Secret in the speaker's namespace."""
+    """Watches the memberlist key's file and Secret, and adds each new key to the keyring.
+
+    `secrets` returns the base64 value of `secretkey` for each Secret in the speaker's namespace.
+    """
 
     def __init__(self, keyring: Keyring, file: Path, secrets: Callable[[], Mapping[str, str]], log: Logger) -> None:
         self._keyring = keyring
@@ -34,7 +37,7 @@ class KeyRotation:
         self._full = False
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check periodically for a new memberlist key, until cancelled."""
         while True:
             self.check()
             await asyncio.sleep(CHECK_S)

@@ -217,7 +217,10 @@ class Membership:
         return PATIENCE_S if self.patient else FAST_PATIENCE_S
 
     def request_patience(self, reason: str) -> None:
-        """Make all speakers whose profile is `auto` detect failures as `patient` does, until called with an empty reason."""
+        """Ask all speakers with the profile `auto` to slow their failure detection, until called with an empty reason.
+
+        They then use the timings of the profile `patient`.
+        """
         if reason != self._patience_reason:
             self._patience_reason = reason
             self._publish_patience()

@@ -31,7 +31,7 @@ UNRELATED_DEATH_S: Final = 30.0
 
 
 class IsolationBegan(msgspec.Struct, frozen=True):
-    """`lost` of `of` members (including this one) were lost."""
+    """Event: `lost` out of `of` members, counting this one, were lost at once, which suggests a network partition."""
 
     lost: int
     of: int
@@ -70,7 +70,7 @@ class ReadNode(msgspec.Struct, frozen=True):
 
 
 class GuardState(Enum):
-    """See the table above."""
+    """How far this speaker is in a suspected network partition. The module's docstring has the transitions."""
 
     CONNECTED = auto()
     CUT_OFF = auto()
@@ -79,7 +79,10 @@ class GuardState(Enum):
 
 
 class PartitionGuard:
-    """A state machine: call handle() for each event and tick() at wake_at()."""
+    """The state machine that blocks takeovers during a suspected network partition.
+
+    Call handle() for each event and tick() at wake_at().
+    """
 
     def __init__(self) -> None:
         self.state = GuardState.CONNECTED
@@ -146,7 +149,7 @@ class PartitionGuard:
         return self.tick(now)
 
     def tick(self, now: float) -> list[ReadNode]:
-        """Do everything that is due at `now`."""
+        """End the wait for rejoining members, or request a read of this speaker's Node, if that is due."""
         due_at = self.wake_at()
         if due_at is None or now < due_at:
             return []

@@ -21,7 +21,7 @@ Conditions = tuple[Condition, ...] | None
 
 
 def while_unannounced(conditions: Conditions) -> Conditions:
-    """Return what never_announced() reads; nothing for an announced Service, which saves memory."""
+    """Return our conditions of a Service that is not announced yet; None for an announced one, which saves memory."""
     ours = tuple(condition for condition in conditions or () if condition.type in {ASSIGNED, ANNOUNCED})
     is_announced = any(condition.type == ANNOUNCED and condition.status == "True" for condition in ours)
     return None if is_announced else ours

@@ -469,7 +469,10 @@ def _weights(endpoints: Iterable[objects.Endpoint]) -> Mapping[NodeName, int]:
 
 
 def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterable[IPAddress]) -> frozenset[NodeName]:
-    """A Pod that lacks a named targetPort is listed in a slice without that port, and each IP family has its own slices."""
+    """Return the nodes whose endpoints serve fewer of a Service's ports and IP families than those of the best node.
+
+    A Pod that lacks a named targetPort is listed in a slice without that port, and each IP family has its own slices.
+    """
     families = {f"IPv{address.version}" for address in addresses}
     served: dict[NodeName, set[tuple[str, str | None]]] = {}
     for endpoint_slice in slices:
@@ -492,7 +495,10 @@ _cached_one_each = lru_cache(maxsize=1 << 10)(_one_each)
 
 
 def _shared_one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
-    """Most Services run on the same few nodes. A large set is not cached, because it would outlast its Service."""
+    """Return a count of 1 for each node, as a cached mapping that Services can share.
+
+    Most Services run on the same few nodes. A large set is not cached, because it would outlast its Service.
+    """
     return _cached_one_each(nodes) if len(nodes) <= ITEMS_MAX else _one_each(nodes)
 
 

@@ -1,4 +1,4 @@
-"""The speaker does not cache whole Secrets: secret_view() reduces each to a SecretView."""
+"""Reduces each Secret to the few fields that the speaker caches."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ class Conflict(msgspec.Struct, frozen=True):
     """Whether it was reported as a foreign host. Until then, an unknown MAC address may be a speaker's."""
 
     def is_fresh(self, now: float) -> bool:
-        """Return whether a defense would follow the last claim closely. Otherwise it is late."""
+        """Return whether the last claim is so recent that a defending announcement would not count as late."""
         return now < self.last_s + FOREIGN_AFTER_S
 
 
@@ -135,7 +135,10 @@ class _DefendedAddress(msgspec.Struct):
 
 
 class Defense:
-    """State machine: handle(), tick(), wake_at(). Times are seconds on a monotonic clock."""
+    """The state machine that reannounces an IP when another host claims it, and reports lasting conflicts.
+
+    Call handle() for each event, and tick() at wake_at(). Times are seconds on a monotonic clock.
+    """
 
     def __init__(self, me: NodeName) -> None:
         self._me = me

@@ -72,7 +72,10 @@ class _PendingHandover(msgspec.Struct, frozen=True):
 
 
 class Handover:
-    """State machine: handle(), tick(), wake_at(). Times are seconds on a monotonic clock."""
+    """The state machine that keeps replying for an IP until its new owner has announced it.
+
+    Call handle() for each event, and tick() at wake_at(). Times are seconds on a monotonic clock.
+    """
 
     def __init__(self) -> None:
         self._pending: dict[IPAddress, _PendingHandover] = {}

@@ -50,10 +50,10 @@ class OwnershipCounters(engine.FrameCounters, Protocol):
 
 
 class MoveListener(Protocol):
-    """Prepares for moves, also for those that no election on this node shows; see steering/runner.py."""
+    """Callbacks by which layer 2 tells traffic steering of IP moves, even those that no local election shows."""
 
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
-        """Take the IPs that are being handed over, which change in place, and the function that sends held frames."""
+        """Register the IPs that are being handed over, which change in place, and the callback that sends queued frames."""
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of owned IPs."""
@@ -197,7 +197,10 @@ class Ownership:
             self._timer.no_later_than(self._loop.time() + WAIT_S)
 
     def _remind_successors(self) -> None:
-        """After a partition, a silent successor may not know that this node has announced its IPs."""
+        """Send this speaker's SpeakerInfo to the nodes that are taking over its IPs.
+
+        After a partition, a silent successor may not know that this node has announced its IPs.
+        """
         if self._memberlist is not None:
             for node in sorted(set(self.handover.successors.values())):
                 self._memberlist.send_info(node)
@@ -220,7 +223,7 @@ class Ownership:
         self._engine.close()
 
     def observe_speakers(self, speakers: Speakers) -> None:
-        """Follow the membership, so that a claim is attributed to a speaker that has just left."""
+        """Pass the current speakers to the IP defense, so that it can attribute a claim to one that has just left."""
         self._defend(self.defense.handle(speakers, self._loop.time()))
 
     def reannounce_after_partition(self, healed_partitions: int) -> None:

@@ -54,5 +54,5 @@ def _capabilities() -> ctypes.Array[ctypes.c_uint32]:
 
 @cache
 def _libc() -> ctypes.CDLL:
-    """Loaded on first use, because lbctl imports this module on Windows too."""
+    """Return the C library. It is loaded on first use, because lbctl imports this module on Windows too."""
     return ctypes.CDLL(None)

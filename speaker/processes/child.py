@@ -98,7 +98,10 @@ class Child:
     """One child process, from before it starts until it exits."""
 
     def __init__(self, connection: socket.socket, stderr: socket.socket, child_stderr: socket.socket) -> None:
-        """`connection` leads to the spawner; `stderr` receives the child's standard error, `child_stderr` is the other end."""
+        """Wrap the sockets of a child that has not started yet.
+
+        `connection` leads to the spawner; `stderr` receives the child's standard error, `child_stderr` is the other end.
+        """
         self._connection = connection
         self._stderr = stderr
         self._child_stderr = child_stderr

@@ -220,7 +220,7 @@ class _ExaBgp:
             self.preload()
 
     def preload(self) -> None:
-        """Let an ExaBGP wait for the next start()."""
+        """Spawn an ExaBGP process that does its imports and then waits for start(), unless one is waiting already."""
         if self._waiting is None:
             with contextlib.suppress(_ConnectionClosedError):
                 self._waiting = self._spawn_waiting(2)

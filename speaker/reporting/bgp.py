@@ -30,7 +30,9 @@ EXTRAS_RETRY_S = 5.0
 
 
 class BgpReport:
-    """Announcer, SessionWatch and the BFD watch call these methods when something has happened.
+    """Turns BGP decisions and session changes into logs, Events, metrics and status objects.
+
+    Announcer, SessionWatch and the BFD watch call these methods when something has happened.
 
     `reporter` writes ServiceBGPStatus objects and Events. `find` looks up the BGPPeer that an Event is about.
     """

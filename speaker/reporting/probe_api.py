@@ -30,7 +30,10 @@ from speaker.layer2.responder.ping_policy import TokenBucket
 
 
 class ProbeApi:
-    """Pass `handle` to the TelemetryServer. `world` and `speakers` return the current snapshots."""
+    """The handler of POST /ask, which runs ARP, NDP and TCP probes for lbctl.
+
+    Pass `handle` to the TelemetryServer. `world` and `speakers` return the current snapshots.
+    """
 
     def __init__(
         self,

@@ -58,7 +58,10 @@ async def find_departure(
 
 
 async def _is_deleted(client: KubeClient, namespace: str, pod_name: str, deletion_seen: Callable[[], bool]) -> bool:
-    """SIGTERM can arrive before the watch event, so ask the API server. If it refuses, the watch may yet show the deletion."""
+    """Return whether this speaker's Pod is being deleted.
+
+    SIGTERM can arrive before the watch event, so ask the API server. If it refuses, the watch may yet show the deletion.
+    """
     try:
         pod = await client.get(PODS, pod_name, namespace)
     except NotFound:

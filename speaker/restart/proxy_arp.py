@@ -132,10 +132,10 @@ class ProxyArp:
         self.engine = ResponderEngine(counters, log, open_on_local_link, on_claim=self._on_claim, on_announced=on_announced)
 
     def start(self, decisions: Mapping[ServiceKey, Decision], world: World, in_use: Iterable[IPAddress]) -> None:
-        """Begin to answer, without gratuitous ARP: nothing has moved. IPs `in_use` need no conflict detection.
+        """Start answering ARP and NDP for the other node's IPs, without gratuitous ARP, since nothing has moved.
 
-        Raises:
-            CannotAnswerError: see there.
+        IPs `in_use` need no conflict detection. Raises CannotAnswerError if this node is not on the network of an IP that
+        could move.
         """
         self._owned = _addresses(decision for key, decision in decisions.items() if key in self._request.services)
         won = _addresses(decision for decision in decisions.values() if decision.winner == self.node)
@@ -236,7 +236,10 @@ class ProxyArp:
         return is_shared
 
     def _facts(self, address: IPAddress, world: World) -> Facts:
-        """Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce."""
+        """Return the admission facts for an IP of the other node: whether its conflict probe is still pending.
+
+        Only the node's own speaker can clear an IP that needs conflict detection, or one that it had won but did not announce.
+        """
         pool = world.cluster.config.pool_of((address,))
         needs_probe = pool is None or pool.conflict_detection
         is_unchecked = address in self._withheld or (needs_probe and address not in self._in_use)

@@ -24,7 +24,7 @@ CONFIRMED_PERIOD: Final = 10
 
 
 class Sign(Enum):
-    """A frame that has arrived in a round."""
+    """The kind of received frame that shows whether a gateway is reachable."""
 
     REPLY = auto()
     """The gateway's answer to a request."""
@@ -37,7 +37,10 @@ class Sign(Enum):
 
 
 class Contact:
-    """Call round() regularly. `period` is the number of rounds between two requests while all is well."""
+    """The state machine that tracks whether a gateway answers, and schedules the requests to it.
+
+    Call round() regularly. `period` is the number of rounds between two requests while all is well.
+    """
 
     def __init__(self, period: int) -> None:
         self.misses = 1
@@ -52,7 +55,7 @@ class Contact:
 
     @property
     def state(self) -> GatewayState:
-        """What follows from the rounds so far."""
+        """The gateway's reachability, from the recent replies and misses."""
         if self.misses >= SILENT_MISSES:
             return GatewayState.SILENT
         if self.misses >= DOUBTFUL_MISSES:
@@ -64,7 +67,7 @@ class Contact:
         return GatewayState.UNKNOWN
 
     def round(self, signs: Container[Sign], *, can_ask: bool) -> bool:
-        """Take the signs since the last round; return whether to send a request now."""
+        """Process the frames received since the last round; return whether to send a request now."""
         asked = self._since_request == 0
         self._since_request += 1
         self._since_answer += 1

@@ -28,7 +28,7 @@ _PERIOD: Final = {4: 1, 6: 3}
 
 
 class Gateway:
-    """The gateway of a path, until close(). Raises OSError if the interface is gone."""
+    """Monitors the gateway of a return path by ARP or NDP, until close(). Raises OSError if the interface is gone."""
 
     def __init__(self, path: ReturnPath) -> None:
         self.contact = Contact(_PERIOD[path.gateway.version])
@@ -46,7 +46,10 @@ class Gateway:
             self.close = stack.pop_all().close
 
     async def refresh(self, path: ReturnPath, find_sender: Callable[[ReturnPath], IPAddress | None]) -> None:
-        """Run a round, unless the user has set the gateway's MAC address."""
+        """Read the gateway's replies, refresh its neighbor entry, and send a request if one is due.
+
+        That is skipped if the user has set the gateway's MAC address.
+        """
         frames = {sign: list(sockets.waiting(listener, sockets.FRAMES_PER_ROUND)) for sign, listener in self._sockets.items()}
         requests_of_others = frames.pop(Sign.CONFIRMED, ())
         reported_macs = [frame[_MAC] for frame in requests_of_others if len(frame) >= _MAC.stop]
@@ -88,7 +91,10 @@ class Gateway:
 
 
 def _filters(gateway: IPAddress) -> dict[Sign, list[tuple[int, int, int]]]:
-    """Each kind of frame has a socket of its own, so that a flood of broadcasts cannot crowd out a reply."""
+    """Return the BPF conditions for each kind of frame that shows a gateway's state.
+
+    Each kind of frame has a socket of its own, so that a flood of broadcasts cannot crowd out a reply.
+    """
 
     def has(offset: int, data: bytes) -> list[tuple[int, int, int]]:
         fields = []
@@ -111,7 +117,7 @@ def _filters(gateway: IPAddress) -> dict[Sign, list[tuple[int, int, int]]]:
 
 
 async def pin(path: ReturnPath) -> None:
-    """Keep the entry from expiring while no speaker runs."""
+    """Keep the gateway's neighbor entry from expiring while no speaker runs."""
     entry = Neighbor(*path.next_hop)
     with suppress(OSError):
         if _is_unnumbered(path) and not await _is_set_by_user(entry):
@@ -119,7 +125,7 @@ async def pin(path: ReturnPath) -> None:
 
 
 async def forget(entry: Neighbor) -> None:
-    """Delete the entry, unless the user has set it."""
+    """Delete a gateway's neighbor entry, unless the user has set it."""
     with suppress(OSError):
         if not await _is_set_by_user(entry):
             await entry.delete()

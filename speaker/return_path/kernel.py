@@ -21,7 +21,10 @@ _LOCAL_ROUTE = 1, None
 
 
 class ReturnPathKernel:
-    """Methods raise OSError, and can then be repeated."""
+    """Manages the routing rules, routes and nftables table of the return paths.
+
+    Methods raise OSError, and can then be repeated.
+    """
 
     def __init__(self, numbers: ReturnPathNumbers, host: HostKernel) -> None:
         self.table = host.open_table(rules.KIND)
@@ -38,7 +41,7 @@ class ReturnPathKernel:
         """Whether an earlier speaker may have left others."""
 
     async def read_rules(self, paths: Sequence[ReturnPath]) -> bool:
-        """Begin a round for these paths; return whether there is anything to add, keep or remove."""
+        """Read the kernel's routing rules; return whether there is anything to add, keep or remove for these paths."""
         if paths or self._paths or self._inheriting:
             all_rules = [rule async for rule in self._routing.rules()]
             self._present = self._own_rules(all_rules)
@@ -82,7 +85,7 @@ class ReturnPathKernel:
         return tuple(proxies)
 
     def collision(self, path: ReturnPath) -> str:
-        """Return why a path must stay off; empty if it need not."""
+        """Describe the foreign routing rule that collides with a path's firewall mark; empty if there is none."""
         return marks.collision(path, self._host.marks, self._numbers, self._foreign)
 
     async def add_rules(self, path: ReturnPath) -> None:

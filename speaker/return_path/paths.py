@@ -20,7 +20,10 @@ PATHS_MAX: Final = 16
 
 
 class ReturnPath(msgspec.Struct, frozen=True):
-    """Replies of connections that come in on `link` for `ranges` go to `gateway`, or directly to a client in `subnets`."""
+    """A route for replies through the gateway of a service VLAN.
+
+    Replies of connections that come in on `link` for `ranges` go to `gateway`, or directly to a client in `subnets`.
+    """
 
     link: Link
     gateway: IPAddress
@@ -73,7 +76,10 @@ def _add_paths(
 def _links(
     advertisement: L2Advertisement, gateway: InterfaceAddress, ranges: tuple[AddressRange, ...], world: World
 ) -> list[Link]:
-    """If no subnet identifies the interface, one without an address is likelier than one in another subnet."""
+    """Return the interfaces that may lead to an L2Advertisement's gateway.
+
+    If no subnet identifies the interface, one without an address is likelier than one in another subnet.
+    """
     # A link-local gateway says nothing about its VLAN, but the pool does.
     address_in_vlan = ranges[0].first if gateway.ip.is_link_local else gateway.ip
     links = expected_links(advertisement, address_in_vlan, world)
@@ -98,7 +104,10 @@ def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[Return
 
 
 def _free_number(link: Link, taken: Collection[int]) -> int | None:
-    """The number follows from the interface's name, so that open connections keep it through restarts and other changes."""
+    """Return an unused path number for an interface; None if all are taken.
+
+    The number follows from the interface's name, so that open connections keep it through restarts and other changes.
+    """
     preferred = crc32(link.name.encode())
     for step in range(PATHS_MAX):
         number = (preferred + step) % PATHS_MAX

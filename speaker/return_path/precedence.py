@@ -13,7 +13,10 @@ from speaker.return_path.paths import PATHS_MAX
 
 
 def first_priority(version: int, numbers: ReturnPathNumbers, foreign: Collection[Rule]) -> int | None:
-    """Return the first of three free priorities ahead of such rules. A priority that the user has chosen is not overruled."""
+    """Return the first of three free priorities ahead of other programs' source IP rules, or None.
+
+    A priority that the user has chosen is not overruled.
+    """
     chosen_by_user = numbers.priority != DEFAULT_PRIORITY
     rules = [rule for rule in foreign if rule.version == version]
     source_rules = [rule for rule in rules if rule.source and rule.action == Action.LOOKUP]
@@ -27,7 +30,7 @@ def first_priority(version: int, numbers: ReturnPathNumbers, foreign: Collection
 
 
 def repeated(all_rules: Collection[Rule], numbers: ReturnPathNumbers) -> set[Rule]:
-    """Return those of a node's rules that a speaker has repeated."""
+    """Return the copies of our routing rules that a speaker has placed ahead of other programs' rules."""
     labels = {rule for rule in all_rules if rule.action == Action.NOP and rule.incoming == LABEL}
     tables = range(numbers.table, numbers.table + PATHS_MAX)
     # Ahead of each label are a jump to it, and the lookups that this skips.

@@ -35,7 +35,7 @@ _HOOKS: Final = {  # A chain that gets another priority needs another name.
 
 
 class HostSetup(msgspec.Struct, frozen=True):
-    """What the rules must allow for on this node."""
+    """The node's settings that the return path rules depend on, such as marks, rp_filter and transparent proxies."""
 
     numbers: ReturnPathNumbers
     marks: Marks

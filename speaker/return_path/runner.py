@@ -35,7 +35,9 @@ NOT_PERMITTED: Final = "the speaker lacks the capability NET_ADMIN, which traffi
 
 
 class ReturnPaths:
-    """Keep run() running, and set `world_changed`.
+    """Installs this node's return paths, and monitors their gateways.
+
+    Keep run() running, and set `world_changed`.
 
     `warn` is called once for each new problem, with the L2Advertisement's name and a message.
     `own_ips` returns the IPs that this node answers for on an interface. `publish` gets the gateways' states after each round.
@@ -71,7 +73,7 @@ class ReturnPaths:
         self._failing: list[dict[str, object]] = []
 
     async def run(self, caches_synced: asyncio.Event) -> None:
-        """Run until cancelled."""
+        """Keep the return paths installed and check their gateways, until cancelled."""
         self.settled.clear()
         await caches_synced.wait()
         try:
@@ -185,7 +187,7 @@ class ReturnPaths:
         return [path for path in self._paths if path.gateway == address and advertisement in path.advertisements]
 
     def _combined_state(self, own_paths: list[ReturnPath]) -> GatewayState:
-        """Of several interfaces, one with an answer is enough."""
+        """Return a gateway's state over several interfaces: ANSWERS if it answers on any, and otherwise the worst."""
         states = set(map(self._state, own_paths))
         return GatewayState.ANSWERS if GatewayState.ANSWERS in states else min(states)
 
@@ -258,7 +260,7 @@ class ReturnPaths:
 
 
 def _key(path: ReturnPath) -> object:
-    """Identifies a Gateway. An interface that was created anew needs new sockets."""
+    """Return the key of a path's Gateway object. It changes when the interface is recreated, which needs new sockets."""
     return path.next_hop, path.link.incarnation
 
 

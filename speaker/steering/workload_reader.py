@@ -45,7 +45,7 @@ class WorkloadReader:
             self._wake.set()
 
     async def run(self) -> None:
-        """Read until cancelled."""
+        """Read each Pod that the workload cache asks for, until cancelled."""
         while True:
             await self._wake.wait()
             self._wake.clear()

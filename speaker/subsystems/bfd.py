@@ -14,7 +14,10 @@ from speaker.subsystems.context import Context
 
 
 class BfdSubsystem:
-    """Keep run() running, and call want() with the peerings. `watch` is None until one of them asks for BFD."""
+    """Loads and runs BFD once a BGPPeer needs it.
+
+    Keep run() running, and call want() with the peerings. `watch` is None until one of them asks for BFD.
+    """
 
     def __init__(self, context: Context, supervisor: Supervisor, on_down: Callable[[PeerName, str], None]) -> None:
         self.watch: optional.PathWatch | None = None
@@ -40,7 +43,7 @@ class BfdSubsystem:
         )
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Wait until a peer needs BFD, and then run it until cancelled."""
         await self._loaded.wait()
         assert self.watch is not None
         await self.watch.run()

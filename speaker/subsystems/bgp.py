@@ -22,7 +22,10 @@ from speaker.subsystems.context import Context, Tasks
 
 
 class BgpSubsystem:
-    """The reconcile loop drives `announcer`; `bfd` watches the paths to the peers."""
+    """Builds the BGP components.
+
+    The reconcile loop drives `announcer`; `bfd` watches the paths to the peers.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem, admission: Admission, proxy_gate: ProxyGate) -> None:
         self._context = context
@@ -63,7 +66,7 @@ class BgpSubsystem:
         )
 
     def tasks(self) -> Tasks:
-        """Return the tasks."""
+        """Return the background tasks of BGP, by name."""
         context = self._context
         return {
             "bgp": self.announcer.run,

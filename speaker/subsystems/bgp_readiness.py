@@ -25,8 +25,9 @@ _OTHERS_UNKNOWN: Final = "reading the BGP sessions of the other speakers"
 
 
 class BgpReadiness:
-    """Keep run() running.
+    """The BGP part of the readiness check: which sessions a new speaker still lacks, or has lost.
 
+    Keep run() running.
     The other speakers publish their sessions in their ConfigurationStates. Those are read only while a session may be lost, so
     an ordinary start costs no request.
     """

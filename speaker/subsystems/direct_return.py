@@ -16,7 +16,10 @@ _NO_SHARES: Final[Mapping[IPAddress, Shares]] = {}
 
 
 class DirectReturnSubsystem:
-    """Call services_changed() with each snapshot, and sync() with each batch of decisions."""
+    """Loads and drives direct server return once a Service asks for it.
+
+    Call services_changed() with each snapshot, and sync() with each batch of decisions.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem, proxy_gate: ProxyGate) -> None:
         self._context = context
@@ -35,7 +38,7 @@ class DirectReturnSubsystem:
         return self._part is not None and bool(self._part.pending)
 
     def services_changed(self, changed: Collection[ServiceKey]) -> None:
-        """Take note if one of these Services has the annotation."""
+        """Enable direct server return if one of these Services has its annotation."""
         services = self._api.observer.world.services
         if not self._is_wanted:
             self._is_wanted = any(services[key].direct_return for key in changed if key in services)

@@ -130,12 +130,15 @@ class Layer2Subsystem(Follower):
             self.request_sampler.config_changed.set()
 
     def after_announcing(self, changes: Sequence[Change]) -> None:
-        """This node may be answering on behalf of a restarting speaker, whose IPs may have changed."""
+        """Pass the changed decisions to the stand-in, which may be answering for a restarting speaker's IPs."""
         if self.stand_ins is not None and changes:
             self.stand_ins.follow((change.key, change.after) for change in changes)
 
     def _announced(self, address: IPAddress) -> None:
-        """A stand-in has a second responder, and the two do not hear each other's frames."""
+        """Tell the stand-in that this node has announced an IP.
+
+        A stand-in has a second responder, and the two do not hear each other's frames.
+        """
         if self.stand_ins is not None:
             self.stand_ins.announced_here(address)
 

@@ -150,7 +150,7 @@ class MembershipSubsystem(Follower):
         return checks
 
     def _new_api_membership(self) -> ApiMembership | None:
-        """Without memberlist, health is derived from the Pods and Nodes in the API server."""
+        """Return the membership that is derived from Pods and Nodes; None unless node health runs without memberlist."""
         settings = self._context.settings
         if self.memberlist is not None or not settings.node_health or not settings.pod_name:
             return None
@@ -231,7 +231,10 @@ class MembershipSubsystem(Follower):
         return servers
 
     async def _watch_lost_hosts(self, memberlist: Membership, hosts: Hosts) -> None:
-        """A speaker learns nothing from memberlist about a node that died before it started."""
+        """After joining memberlist, start probing the ready nodes that have a speaker Pod but are no members.
+
+        A speaker learns nothing from memberlist about a node that died before it started.
+        """
         await memberlist.joined.wait()
         hosts.expect(ready_nodes(self._api.stores.nodes, self._nodes_with_pods()))
 

@@ -17,7 +17,10 @@ from speaker.subsystems.membership import MembershipSubsystem
 
 
 class ReturnPathSubsystem(Follower):
-    """Keep run() running."""
+    """Loads and runs the return path once an L2Advertisement has a gateway, or old rules need cleaning up.
+
+    Keep run() running.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem, ownership: Ownership) -> None:
         self._context = context
@@ -33,7 +36,7 @@ class ReturnPathSubsystem(Follower):
             membership.memberlist.prerequisites.append(self._settled)
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Look for the first gateway, and from then on pass on every change."""
+        """Start the return path at the first L2Advertisement with a gateway, and after that wake it for each snapshot."""
         advertisements = self._api.observer.world.cluster.config.l2_advertisements
         if self._part is not None:
             self._part.world_changed.set()
@@ -41,7 +44,7 @@ class ReturnPathSubsystem(Follower):
             self._wanted.set()
 
     async def run(self, caches_synced: asyncio.Event) -> None:
-        """Run until cancelled."""
+        """Wait until the return path is needed, and then run it until cancelled."""
         self._settled.clear()
         await caches_synced.wait()
         try:

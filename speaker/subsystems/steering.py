@@ -15,7 +15,10 @@ from speaker.subsystems.membership import MembershipSubsystem
 
 
 class SteeringSubsystem:
-    """Layer 2 and the SteeringFollower call `steering`, which is None if it is off."""
+    """Builds the components of traffic steering, if it is enabled.
+
+    Layer 2 and the SteeringFollower call `steering`, which is None if it is off.
+    """
 
     def __init__(self, context: Context, api: ApiSubsystem, membership: MembershipSubsystem) -> None:
         self.steering: optional.Steering | None = None
@@ -65,11 +68,11 @@ class SteeringSubsystem:
             membership.checks.reach_listeners.append(kernel.traced)
 
     def tasks(self) -> Tasks:
-        """Return the tasks."""
+        """Return the background tasks of traffic steering, by name."""
         return self._tasks
 
     async def stop(self, *, replaced: bool) -> None:
-        """Stop acting; call it after the tasks are cancelled.
+        """Stop traffic steering and remove its rules. Call it after the tasks are cancelled.
 
         `replaced` means that this node keeps getting traffic until a new speaker Pod starts, as in a
         rollout. The forwarding rules then stay in the kernel.
@@ -94,11 +97,11 @@ class SteeringFollower(Follower):
         self._direct_return = direct_return
 
     def needs_bgp_configuration(self) -> bool:
-        """Without it, steering would remove the previous speaker's rules for BGP."""
+        """Return True if steering is on: without the BGP resources it would remove the previous speaker's rules for BGP."""
         return self._steering is not None
 
     def has_work(self) -> bool:
-        """Shares are computed in batches."""
+        """Return whether direct server return has further batches of shares to compute."""
         return self._direct_return.has_work()
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
@@ -106,7 +109,10 @@ class SteeringFollower(Follower):
         self._direct_return.services_changed(changed)
 
     def before_announcing(self, services: Sequence[ServiceKey], changes: Sequence[Change], *, all_decided: bool) -> None:
-        """Steering comes first, because it delays an announcement until its forwarding rules are loaded."""
+        """Recompute the shares, and pass the decisions to traffic steering.
+
+        Steering comes first, because it delays an announcement until its forwarding rules are loaded.
+        """
         with self._failures.isolate("traffic steering", "preparing for a move"):
             self._direct_return.sync(services)
             if self._steering is not None:

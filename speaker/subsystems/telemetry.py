@@ -66,5 +66,5 @@ class TelemetrySubsystem:
         )
 
     def tasks(self) -> Tasks:
-        """Return the tasks."""
+        """Return the tasks of the HTTP server and of the BGP readiness check, by name."""
         return {"telemetry": self._server.run, "bgp-readiness": self._bgp_readiness.run}

@@ -62,7 +62,7 @@ class RouterWatch:
             self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Send and receive Router Advertisements on the wanted interfaces, until cancelled."""
         loop = asyncio.get_running_loop()
         try:
             while True:

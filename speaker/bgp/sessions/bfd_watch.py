@@ -63,7 +63,9 @@ class PathWatch:
         *,
         started_at: float | None = None,
     ) -> None:
-        """`on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S.
+        """Set up the BFD process and the gate, without starting them.
+
+        `on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S.
 
         `started_at` is when the speaker started, if that was earlier.
         """

@@ -75,7 +75,10 @@ class _WatchedSession(msgspec.Struct):
 
 
 class SessionHealth:
-    """Call update() when a session changes, and at the time that wake_at() returns. Times are monotonic seconds."""
+    """The state machine that reports changes of BGP sessions, and schedules the diagnosis of those that stay down.
+
+    Call update() when a session changes, and at the time that wake_at() returns. Times are monotonic seconds.
+    """
 
     def __init__(self, report_after_s: float = REPORT_AFTER_S) -> None:
         self._report_after_s = report_after_s

@@ -61,7 +61,10 @@ def _advertised_prefixes(state: NeighborState) -> int:
 
 
 def _flaps(state: NeighborState) -> int:
-    """Every session that came up has been lost, except the current one."""
+    """Return how often a BGP session has been lost.
+
+    Every session that came up has been lost, except the current one.
+    """
     return state.established - int(state.up)
 
 
@@ -183,7 +186,10 @@ def peer_labels(sessions: Sequence[SessionName]) -> list[Labels]:
 
 
 def _endpoint(neighbor: Neighbor, *, brackets: bool) -> str:
-    """FRR's exporter appends the port to an IPv6 address without brackets."""
+    """Format a neighbor's address and port for a metric label.
+
+    FRR's exporter appends the port to an IPv6 address without brackets.
+    """
     if neighbor.peer.version == 4 or not brackets:
         return f"{neighbor.peer}:{neighbor.port}"
     return f"[{neighbor.peer}]:{neighbor.port}"

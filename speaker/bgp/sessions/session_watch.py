@@ -47,16 +47,16 @@ class SessionListener(Protocol):
     """Receives session events."""
 
     def session_up(self, peer: PeerName) -> None:
-        """A session is established."""
+        """Report that a BGP session is established."""
 
     def session_lost(self, peer: PeerName, lasted_s: float, why: str) -> None:
-        """A session that was established has ended."""
+        """Report that an established BGP session has ended."""
 
     def session_missing(self, peer: PeerName, down_s: float, why: str) -> None:
-        """A session has been down for `down_s`."""
+        """Report that a BGP session has been down for `down_s`, with the likely cause."""
 
     def converged(self, took_s: float) -> None:
-        """ExaBGP has acknowledged all commands for a change of routes, `took_s` after it was submitted."""
+        """Record how long ExaBGP took to acknowledge all commands for a change of routes."""
 
 
 class SessionWatch:
@@ -71,7 +71,10 @@ class SessionWatch:
         annotate: Callable[[Mapping[str, str | None]], None] = lambda _: None,
         connect: Connect = connect_by_tcp,
     ) -> None:
-        """`annotate` sets annotations on this speaker's ConfigurationState, where the controller reads which sessions are up."""
+        """Set up the watch, without starting it.
+
+        `annotate` sets annotations on this speaker's ConfigurationState, where the controller reads which sessions are up.
+        """
         self._annotate = annotate
         self._connect = connect
         self._announcer = announcer
@@ -83,7 +86,7 @@ class SessionWatch:
         """For each session that is down: the cause in its last periodic report, and those reported since."""
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Report session changes and diagnose the sessions that stay down, until cancelled."""
         clock = asyncio.get_running_loop().time
         changed = self._announcer.changed
         async with asyncio.TaskGroup() as group:

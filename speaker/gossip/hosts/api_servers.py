@@ -25,7 +25,10 @@ SPEAKERS_PER_SECOND: Final = 50
 
 
 class DeadApiServers:
-    """Keep run() running, and call wake() when `peers` has changed. Unless `hosts_are_watched`, a dead speaker is the evidence."""
+    """Reconnects the Kubernetes client when a node that runs an API server dies.
+
+    Keep run() running, and call wake() when `peers` has changed. Unless `hosts_are_watched`, a dead speaker is the evidence.
+    """
 
     def __init__(self, client: KubeClient, peers: PeerTable, stores: Stores, log: Logger, *, hosts_are_watched: bool) -> None:
         self._client = client
@@ -36,7 +39,7 @@ class DeadApiServers:
         self._wake = asyncio.Event()
 
     def wake(self, *_: object) -> None:
-        """Look at the table of peers again."""
+        """Make run() check for newly dead nodes."""
         self._wake.set()
 
     async def run(self) -> None:

@@ -33,7 +33,10 @@ async def watch(
     warn: Callable[[str], None],
     open_pings: OpenPings,
 ) -> None:
-    """Check until cancelled. `ready_speakers` returns the other speakers; `read_own_node` returns an error, if any."""
+    """Check periodically whether the memberlist port seems blocked, and warn if so, until cancelled.
+
+    `ready_speakers` returns the other speakers; `read_own_node` returns an error, if any.
+    """
     loop = asyncio.get_running_loop()
     warn_at: float | None = None
     while True:

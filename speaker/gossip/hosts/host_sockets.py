@@ -21,7 +21,7 @@ _ECHO_REQUEST_V6: Final = 128
 
 
 class Pings(Protocol):
-    """The requests of one probe."""
+    """The interface for sending the ICMP and TCP requests of one host probe, and polling for a reply."""
 
     def send(self, address: IPAddress, ports: Collection[int]) -> None:
         """Send an echo request, and connect to these TCP ports. Raises OSError if no socket can be opened."""

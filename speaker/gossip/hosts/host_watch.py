@@ -64,7 +64,7 @@ _EVENTS: Final = {
 
 
 class Findings(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/host-findings/v1"):
-    """What a checker has found. MetalLB and older releases ignore this message."""
+    """The message in which a speaker shares its host probe results. MetalLB and older releases ignore it."""
 
     checker: NodeName
     hosts: dict[NodeName, HostState]
@@ -197,7 +197,7 @@ class HostWatch:
         return state is not previous
 
     def tick(self, now: float) -> list[Effect]:
-        """Do what is due."""
+        """Expire old watches, and return the probes to start and the findings to send."""
         rank = bisect_left(self.responding(), self.peers.me) if self.watches else 0
         to_probe = list(self.followed)
         to_tell = []
@@ -261,7 +261,7 @@ class HostWatch:
         return probes
 
     def _tell(self, checked: list[Watch], now: float) -> list[Effect]:
-        """Tell all members at once what has changed, and everything again after a while."""
+        """Return the messages that share probe results with the members: changes at once, and all results periodically."""
         probed = [watch for watch in checked if watch.own is not None]
         to_tell = [watch for watch in probed if now - watch.probed_at <= FRESH_S]
         repeat_at = self._told_at + max(2 * PAUSE_S, self.repeat_s)
@@ -303,7 +303,7 @@ class HostWatch:
         return True
 
     def _word(self, node: NodeName, now: float) -> tuple[HostState | None, float]:
-        """Return what the checkers before this speaker say about a host, and when they last said it."""
+        """Return a host's state as reported by the speakers that precede this one by name, and the time of the last report."""
         by_checker = self._words.get(node, {})
         words = [word for checker, word in by_checker.items() if checker not in self.watches]
         fresh_words = [(state, at) for state, at in words if now < at + self.fresh_s]

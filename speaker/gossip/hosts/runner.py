@@ -27,7 +27,10 @@ SENDS_AT_ONCE: Final = 32
 
 
 class Hosts:
-    """Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only followed addresses are probed."""
+    """Probes the hosts of suspected and lost speakers, and shares the results.
+
+    Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only followed addresses are probed.
+    """
 
     def __init__(
         self,
@@ -83,7 +86,7 @@ class Hosts:
         return await self._prober.measure(member.name, self._addresses(member))
 
     async def run(self) -> None:
-        """Probe and tell until cancelled."""
+        """Run the host probes and send their results to the other speakers, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
                 self._wake.clear()
@@ -150,7 +153,7 @@ class Hosts:
         return state
 
     async def _await_late_reply(self, member: Member) -> None:
-        """Outlast a probe of the member's host, to learn whether it is only slow."""
+        """Wait beyond the probe timeout for a host's reply, to learn whether it is only slow."""
         if member.name not in self._measuring and len(self._measuring) < CHECKERS:
             self._measuring.add(member.name)
             try:

@@ -25,7 +25,10 @@ WAIT_S: Final = 1.0
 
 
 class AsymmetricRoutes:
-    """Keep run() running. `latest` is the result of the last search. Only /status shows it, so nothing polls."""
+    """Searches on demand for L2Advertisements whose replies leave by another interface.
+
+    Keep run() running. `latest` is the result of the last search. Only /status shows it, so nothing polls.
+    """
 
     def __init__(self, world: Callable[[], World], host: HostKernel) -> None:
         self.latest: list[dict[str, object]] = []
@@ -63,7 +66,10 @@ class AsymmetricRoutes:
 
 
 async def find(world: World, host: HostKernel) -> list[dict[str, object]]:
-    """Describe such L2Advertisements without a gateway for /status. It needs no capability, and sends nothing."""
+    """Describe, for /status, the L2Advertisements without a gateway whose replies leave by another interface.
+
+    It needs no capability, and sends nothing.
+    """
     asymmetric: list[dict[str, object]] = []
     advertisements = vlans.own_advertisements(world)
     for version, client in FOREIGN.items():

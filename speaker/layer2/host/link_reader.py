@@ -77,25 +77,25 @@ def apply_message(links: Mapping[int, Link], message: Mapping[Any, Any], serial:
 
 
 class LinkListener(Protocol):
-    """Gets all of a kind, first when it is known and then after changes."""
+    """Receives this node's links, addresses and gateways: each as a complete set, at the start and after every change."""
 
     def set_links(self, links: Mapping[int, Link]) -> None:
-        """Take the links by index, without the fields that follow from addresses and routes."""
+        """Replace the links, by index. They lack the fields that follow from addresses and routes."""
 
     def set_addresses(
         self, addresses: Addresses, deprecated: frozenset[InterfaceAddress], api_ips: frozenset[IPAddress]
     ) -> None:
-        """Take the addresses by link, the deprecated ones among them, and the API server's IPs that this node holds."""
+        """Replace the addresses of each link, the deprecated ones among them, and the API server's IPs on this node."""
 
     def set_gateways(self, found: gateways.Gateways) -> None:
-        """Take the default gateways."""
+        """Replace the default gateways."""
 
 
 class LinkSource(Protocol):
     """Reports a node's interfaces."""
 
     async def run(self, listener: LinkListener, log: Logger) -> None:
-        """Report until cancelled."""
+        """Pass the links, addresses and gateways to `listener`, and then each change, until cancelled."""
 
 
 class LinkReader:
@@ -115,7 +115,7 @@ class LinkReader:
         self._failovers = 0
 
     async def run(self, listener: LinkListener, log: Logger) -> None:
-        """Report until cancelled."""
+        """Watch links, addresses and gateways over netlink, and pass them to `listener`, until cancelled."""
         self._listener = listener
         self._log = log
         async with asyncio.TaskGroup() as group:
@@ -124,7 +124,7 @@ class LinkReader:
             group.create_task(self._retrying(self._watch_gateways), name="watch gateways")
 
     async def _retrying(self, watch: Callable[[], Awaitable[None]]) -> None:
-        """After an error (lost messages, for instance) read everything again."""
+        """Run a netlink watch, and restart it from a full dump after an error, such as lost messages."""
         while True:
             try:
                 await watch()

@@ -85,7 +85,7 @@ class LinkWatch:
         return {link.name: links[link.vrf].name for link in links.values() if link.vrf in links}
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Keep the links, addresses and gateways up to date until cancelled."""
         if not self.synced:
             self._gateways = None
         async with asyncio.TaskGroup() as group:
@@ -96,14 +96,14 @@ class LinkWatch:
                     self._publish()
 
     def set_links(self, links: Mapping[int, Link]) -> None:
-        """Take the source's links."""
+        """Store the current links, and publish the result."""
         self._bare = links
         self._publish()
 
     def set_addresses(
         self, addresses: Addresses, deprecated: frozenset[InterfaceAddress], api_ips: frozenset[IPAddress]
     ) -> None:
-        """Take the source's addresses."""
+        """Store the links' current addresses, and publish them if they have changed."""
         if (addresses, deprecated, api_ips) == (self._addresses, self.deprecated, self.api_ips):
             return
         self._addresses = addresses
@@ -112,7 +112,7 @@ class LinkWatch:
         self._publish(changed=True)
 
     def set_gateways(self, found: gateways.Gateways) -> None:
-        """Take the source's gateways."""
+        """Store the current default gateways, and publish the result."""
         self._gateways = found
         self._publish()
 

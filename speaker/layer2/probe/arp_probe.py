@@ -78,7 +78,10 @@ class _PendingProbe(msgspec.Struct):
 
 
 class ProbeScheduler:
-    """State machine: probe(), receive(), tick(), wake_at(). Times are monotonic seconds; `chance` returns 0 to 1."""
+    """The state machine that times ARP and NDP probes, and collects their replies.
+
+    Call tick() at wake_at(). Times are monotonic seconds; `chance` returns 0 to 1.
+    """
 
     def __init__(self, schedule: ProbeSchedule, chance: Callable[[], float]) -> None:
         self._schedule = schedule

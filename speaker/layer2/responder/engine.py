@@ -122,7 +122,7 @@ class ResponderEngine:
         return self._responder.owned()
 
     def active_on(self, name: InterfaceName) -> Iterable[IPAddress]:
-        """Yield the IPs for which an interface sends frames at once."""
+        """Yield the owned IPs for which this interface is the active responder, and whose frames are not held back."""
         for address, allowed in self.owned().items() if name in self._links else ():
             if name in allowed and not self._is_held(address) and self._segments.active(name, address, allowed).name == name:
                 yield address

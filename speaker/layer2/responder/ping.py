@@ -37,7 +37,7 @@ class PingResponder:
         self._failed: dict[Key, str] = {}
 
     async def run(self) -> None:
-        """Reply until cancelled."""
+        """Answer pings, and keep the sockets in step with the owned IPs, until cancelled."""
         try:
             while True:
                 self.config_changed.clear()

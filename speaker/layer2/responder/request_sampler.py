@@ -80,7 +80,7 @@ class RequestSampler:
         self._listening_for: Config | None = None
 
     async def run(self) -> None:
-        """Listen until cancelled."""
+        """Sample the ARP requests for pool IPs until cancelled."""
         with contextlib.suppress(PermissionError), contextlib.closing(self._open_tap()) as tap:
             self._tap = tap
             self._listening_for = None

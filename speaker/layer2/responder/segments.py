@@ -135,7 +135,7 @@ class Segments:
         return all(self._links[other].link_local for other in self.shared_with(name))
 
     def _received_alone(self, name: InterfaceName, now: float) -> None:
-        """An interface that keeps receiving requests alone has left its segment."""
+        """Record that only this interface has received a broadcast, and remove it from its segment if that persists."""
         if name not in self._segment:
             return
         alone_since = self._alone_since.setdefault(name, now)

@@ -173,7 +173,7 @@ class _ResponderInterface(msgspec.Struct):
 
 
 class Responder:
-    """The state machine. Call handle() for each event, and tick() at the time that wake_at() returns.
+    """The state machine of ARP and NDP replies and announcements. Call handle() for each event, and tick() at wake_at().
 
     Times are seconds on a monotonic clock.
     After its burst, each IP is announced again every `repeat_s`; 0 disables that.

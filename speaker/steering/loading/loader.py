@@ -125,7 +125,7 @@ class Loader:
         self._report(orders.RulesFound(forward_rules.addresses_in(listing)))
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run the jobs that load the rules and read conntrack, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for job in (self._update_job, self._seed_job, self._look_up_job, self._count_job, self._purge_job):
                 tasks.create_task(job.run())

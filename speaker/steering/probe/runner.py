@@ -104,7 +104,7 @@ class Probes:
         self._routed_pools = frozenset().union(*self._routed_pools_of.values())
 
     async def run(self) -> None:
-        """Probe and answer until cancelled."""
+        """Send steering probes and answer those of other nodes, until cancelled."""
         try:
             await self._started.wait()
             while True:
