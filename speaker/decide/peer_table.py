@@ -188,6 +188,8 @@ class Row:
     pod: PodSign = PodSign.NONE
 
     # What is remembered of an absence, across transitions.
+    announced_shutdown: bool = False
+    """Whether its speaker has said that the host shuts down. It is cleared when a speaker is ALIVE again."""
     went_in_maintenance: bool = False
     """Whether the node dropped out of the elections during maintenance. follow_cluster() clears it on its return."""
     out_of_touch_at: float = math.inf
@@ -261,6 +263,12 @@ class PeerTable:
             if row.host in host_states:
                 row.host = next_host
                 row.silent_at = now if next_host is Host.SILENT else math.inf
+        self._store(node, row)
+
+    def shutdown_announced(self, node: NodeName) -> None:
+        """Record that a speaker has said that its host shuts down."""
+        row = self[node]
+        row.announced_shutdown = True
         self._store(node, row)
 
     def back_in_touch(self, node: NodeName) -> None:
@@ -363,7 +371,7 @@ class PeerTable:
             return False
         known = self._cluster.nodes.get(node)
         is_draining = known is not None and known.draining
-        return is_draining or self[node].went_in_maintenance
+        return is_draining or self[node].announced_shutdown or self[node].went_in_maintenance
 
     def may_advertise(self, *, isolated: bool) -> frozenset[NodeName]:
         """Return the nodes whose routes are PRESUMED although they are no members."""
@@ -389,6 +397,8 @@ class PeerTable:
         row.suspected_at = min(row.suspected_at, now) if is_missed else math.inf
         row.gone_at = now if row.is_gone else math.inf
         row.pod = self._pod_sign(node, row, now)
+        if state is SpeakerState.ALIVE:
+            row.announced_shutdown = False
         if state is SpeakerState.DEAD:
             row.out_of_touch_at = min(row.out_of_touch_at, now)
         is_member = state in {SpeakerState.ALIVE, SpeakerState.SUSPECTED}
@@ -477,7 +487,7 @@ class PeerTable:
     def _forget_departed(self, now: float) -> None:
         """Drop the rows that only say that a speaker went long ago. A DEAD one stays, because a partition may last."""
         for node, row in list(self._rows.items()):
-            says_no_more = row == Row(row.speaker, gone_at=row.gone_at)
+            says_no_more = row == Row(row.speaker, gone_at=row.gone_at, announced_shutdown=row.announced_shutdown)
             if says_no_more and now >= row.gone_at + KUBERNETES_NOTICES_S:
                 del self._rows[node]
 

@@ -34,6 +34,8 @@ READY_WAIT_S: Final = HANDOVER_WAIT_S - 3.0
 
 KUBERNETES_NOTICES_S: Final = 60.0
 """By then Kubernetes has set the Pods of a dead node to not ready."""
+SHUTDOWN_S: Final = 120.0
+"""How long a host may answer after its containers have stopped. systemd waits 90 s for a unit that ignores SIGTERM."""
 
 # A speaker's restart costs nothing.
 

@@ -166,6 +166,9 @@ class Node(msgspec.Struct, frozen=True, gc=False):
     maintenance: bool = False
     """Whether lbctl set the exclude label. Such a node still announces the IPs that no other node can serve."""
 
+    shutting_down: bool = False
+    """Whether its kubelet reports a graceful node shutdown."""
+
 
 class Link(msgspec.Struct, frozen=True):
     """A network interface of this node."""

@@ -52,6 +52,7 @@ from speaker.inputs.stores import (
     Stores,
     in_maintenance,
     is_draining,
+    is_shutting_down,
     probe_port,
     service_of_slice,
 )
@@ -537,4 +538,5 @@ def node_of(view: objects.Node, keep: Collection[str] | None = None) -> Node:
         node_addresses.read((entry.type, entry.address) for entry in addresses),
         is_draining(view),
         in_maintenance(view),
+        is_shutting_down(view),
     )

@@ -68,7 +68,8 @@ def slice_fingerprint(view: objects.EndpointSlice) -> object:
 
 def node_fingerprint(view: objects.Node) -> object:
     """Return the part of a Node that a speaker's decisions read; heartbeats do not count."""
-    return (view.metadata.labels, view.network_unavailable, view.status.addresses, is_draining(view), in_maintenance(view))
+    states = (is_draining(view), is_shutting_down(view), in_maintenance(view))
+    return (view.metadata.labels, view.network_unavailable, view.status.addresses, states)
 
 
 def namespace_fingerprint(view: objects.Namespace) -> object:
@@ -172,11 +173,15 @@ def is_not_ready(view: objects.Node) -> bool:
 def is_draining(view: objects.Node) -> bool:
     """Return whether the Node is shutting down, being deleted, or tainted for removal."""
     taints = view.spec.taints or ()
-    conditions = view.status.conditions or ()
     is_being_deleted = bool(view.metadata.deletion_timestamp)
     is_tainted = any(taint.key in DRAINING_TAINTS for taint in taints)
-    is_shutting_down = any(condition.type == READY and SHUTTING_DOWN in condition.message for condition in conditions)
-    return is_being_deleted or is_tainted or is_shutting_down
+    return is_being_deleted or is_tainted or is_shutting_down(view)
+
+
+def is_shutting_down(view: objects.Node) -> bool:
+    """Return whether the Node's kubelet reports a graceful node shutdown."""
+    conditions = view.status.conditions or ()
+    return any(condition.type == READY and SHUTTING_DOWN in condition.message for condition in conditions)
 
 
 def in_maintenance(view: objects.Node) -> bool:

@@ -8,12 +8,17 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
+from metallb_py.kernel.timer import timeout_without_stalls
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.resources import PODS
+from speaker.health.kube_proxy import Result
+from speaker.health.proxy_client import ProxyClient
 
 POD_READ_TIMEOUT_S: Final = 0.7
 """The API server may be shutting down too, and the routes should be gone within 2 s."""
+PROXY_STOPS_S: Final = 0.5
+"""systemd tells all containers to stop within 0.1 s. A speaker that is stopped alone takes this long to exit."""
 POLL_S: Final = 0.05
 
 
@@ -30,7 +35,7 @@ class Departure(StrEnum):
     POD_DELETED = "podDeleted"
     """A rollout or an uninstall."""
     POD_STAYS = "podStays"
-    """A failed liveness probe, or a host that shuts down without telling Kubernetes. The speaker cannot tell which."""
+    """A failed liveness probe, or a host that shuts down without telling Kubernetes. See proxy_stops_too()."""
     NODE_LEAVES = "nodeLeaves"
     """The Node is shutting down, being deleted or tainted for removal."""
     NO_POD = "noPod"
@@ -55,6 +60,16 @@ async def find_departure(
             if deletion_seen() or await _is_deleted(client, namespace, pod_name, deletion_seen):
                 return Departure.POD_DELETED
     return Departure.POD_DELETED if deletion_seen() else Departure.POD_STAYS
+
+
+async def proxy_stops_too(proxy: ProxyClient) -> bool:
+    """Return whether kube-proxy stops together with this speaker, which tells a shutdown from a failed liveness probe."""
+    with suppress(TimeoutError):
+        async with timeout_without_stalls(PROXY_STOPS_S):
+            while await proxy.get_healthz() is not Result.REFUSED:  # noqa: ASYNC110 - Another process has no event to await.
+                await asyncio.sleep(POLL_S)
+            return True
+    return False
 
 
 async def _is_deleted(client: KubeClient, namespace: str, pod_name: str, deletion_seen: Callable[[], bool]) -> bool:

@@ -17,6 +17,7 @@ from metallb_py.kube.events import EventRecorder
 from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
 from speaker.steering.avoidance.endpoints import PodRedirects, Redirects
+from speaker.steering.avoidance.reboots import Stage
 
 SERVICES_SHOWN: Final = 3
 
@@ -92,7 +93,8 @@ class Reporter:
         note = f"{self._me} avoids this node's endpoints for {steered_count} Services, because it {reason}"
         if skipped:
             note += f". {len(redirects.skipped)} are left to kube-proxy: {'; '.join(skipped)}"
-        node_events.warn(self._recorder, node, "EndpointsAvoided", note)
+        emit = node_events.inform if reason in list(Stage) else node_events.warn  # A reboot is no fault.
+        emit(self._recorder, node, "EndpointsAvoided", note)
 
     def redirected_connections(self, avoided: Mapping[NodeName, str], redirects: PodRedirects) -> None:
         """Report the nodes whose Pods are replaced for this node's Pods, such as an ingress controller."""

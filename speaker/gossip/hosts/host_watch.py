@@ -70,6 +70,15 @@ class Findings(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py
     hosts: dict[NodeName, HostState]
 
 
+class ShutdownNotice(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/shutdown/v1"):
+    """A speaker's last word: its host shuts down, although it may answer probes for minutes. Older releases ignore it."""
+
+    node: NodeName
+
+
+_DECODER: Final = msgspec.json.Decoder(Findings | ShutdownNotice)
+
+
 class ProbeHost(msgspec.Struct, frozen=True):
     """Probe the host of `target`, or only its `address`, and those of the live `controls` for comparison; then call probed()."""
 
@@ -292,15 +301,21 @@ class HostWatch:
 
     def _receive(self, payload: bytes, now: float) -> bool:
         try:
-            findings = msgspec.json.decode(payload, type=Findings)
+            message = _DECODER.decode(payload)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return False
+        if isinstance(message, Findings):
+            self._take_findings(message, now)
+        elif message.node in self.watches or message.node in self.peers.members:
+            self.peers.shutdown_announced(message.node)
+        return True
+
+    def _take_findings(self, findings: Findings, now: float) -> None:
         if findings.checker in self.peers.members and findings.checker < self.peers.me:
             for node, state in findings.hosts.items():
                 if node in self.watches or node in self.peers.members:  # The suspicion may still be on its way.
                     words = self._words.setdefault(node, {})
                     words[findings.checker] = (state, now)
-        return True
 
     def _word(self, node: NodeName, now: float) -> tuple[HostState | None, float]:
         """Return a host's state as reported by the speakers that precede this one by name, and the time of the last report."""

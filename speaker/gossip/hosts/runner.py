@@ -10,20 +10,24 @@ from collections.abc import Callable, Collection, Container, Mapping
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from config.model import IPAddress, NodeName
-from memberlist.effects import Member, MemberEvent
+from memberlist.effects import Endpoint, Member, MemberEvent
 from memberlist.messages import State
 from metallb_py.kernel.timer import wait_until
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.peer_table import Host
 from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_sockets import OpenPings
-from speaker.gossip.hosts.host_watch import CHECKERS, HostState, HostWatch, ProbeHost, SendToMembers, Watch
+from speaker.gossip.hosts.host_watch import CHECKERS, HostState, HostWatch, ProbeHost, SendToMembers, ShutdownNotice, Watch
 from speaker.gossip.membership import Membership
 
 FOLLOW_ROUNDS: Final = 12
 """How long a followed address may take to reply; a slow link is no reason to stop standing in."""
 SENDS_AT_ONCE: Final = 32
+NOTICE_COPIES: Final = 3
+"""A shutdown notice is a datagram, and nobody acknowledges it."""
 
 
 class Hosts:
@@ -84,6 +88,13 @@ class Hosts:
     async def replies(self, member: Member) -> bool:
         """Return whether a member's host answers a control probe, however late."""
         return await self._prober.measure(member.name, self._addresses(member))
+
+    async def announce_shutdown(self) -> None:
+        """Tell all members that this host shuts down."""
+        self._log.info("host_shutting_down")
+        members = tuple(Endpoint(member.address, member.port) for member in self._peers.members.values())
+        notice = msgspec.json.encode(ShutdownNotice(self._peers.me))
+        await self._send(SendToMembers(members * NOTICE_COPIES, notice))
 
     async def run(self) -> None:
         """Run the host probes and send their results to the other speakers, until cancelled."""

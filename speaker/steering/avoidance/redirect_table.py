@@ -49,7 +49,7 @@ class RedirectTable:
         self._users: Counter[str | None] = Counter()
         """The number of those Services on each node."""
         self._failed: AbstractSet[NodeName] = frozenset()
-        self._unreliable: AbstractSet[NodeName] = frozenset()
+        self._doubtful: Sequence[AbstractSet[NodeName]] = ()
         self._by_service: dict[ServiceKey, ServiceRedirects] = {}
         self._has_news = False
 
@@ -71,16 +71,19 @@ class RedirectTable:
                 self._users.update(nodes)
         return {node for node, count in self._users.items() if count}
 
-    def avoid(self, failed: AbstractSet[NodeName], unreliable: AbstractSet[NodeName] = frozenset()) -> None:
-        """Set the nodes whose endpoints are avoided; those on `unreliable` nodes only while a ready one remains."""
-        if not failed and not unreliable:
+    def avoid(self, failed: AbstractSet[NodeName], *doubtful: AbstractSet[NodeName]) -> None:
+        """Set the nodes whose endpoints are avoided.
+
+        Each group of `doubtful` nodes, the worst first, is avoided only for the Services that keep a ready endpoint without it.
+        """
+        if not failed and not any(doubtful):
             self.pending.clear()
             self._has_news |= bool(self._by_service)
             self._by_service.clear()
-        elif failed != self._failed or unreliable != self._unreliable:
+        elif failed != self._failed or doubtful != self._doubtful:
             self.pending |= dict.fromkeys(self._world.services)
         self._failed = failed
-        self._unreliable = unreliable
+        self._doubtful = doubtful
 
     def work(self) -> Redirects | None:
         """Update some of the pending Services. After the last, return all redirects, unless none has changed."""
@@ -108,7 +111,8 @@ class RedirectTable:
         if service is None or view is None or not isinstance(pool_for(service, self._world.cluster), str):
             return None
         slices = self._caches.slices_of(key)
-        avoided = self._failed | self._unreliable
-        if self._unreliable and not endpoints.has_ready_endpoint(slices, outside=avoided):
-            avoided = self._failed
+        avoided = self._failed
+        for nodes in self._doubtful:
+            if nodes and endpoints.has_ready_endpoint(slices, outside=avoided | nodes):
+                avoided = avoided | nodes
         return endpoints.redirects_of(view, service.addresses, slices, avoided, before)

@@ -22,7 +22,7 @@ from tests.support.simulated_cluster.world import Process
 
 STARVED_BEFORE_S: Final = 5.0
 HALT_S: Final = 3.0
-"""How long a host still answers after `poweroff` has stopped its containers."""
+"""How long a host still answers after `poweroff` has stopped its containers, unless the story says."""
 DRAIN_MAX_S: Final = 60.0
 FLOOD_BYTES_PER_S: Final = 12_000_000
 """It fills a link of 100 Mbit/s."""
@@ -184,7 +184,9 @@ class Player:
         node = self._nodes[event.node]
         if node.is_up:
             node.kubelet.stop_with_host()
-            await asyncio.sleep(HALT_S)
+            if self._cluster.stacked is not None:
+                self._cluster.stacked.shut_down(node)
+            await asyncio.sleep(event.halt_s or HALT_S)
             await self._stay_off(node, event)
 
     @_play.register
@@ -205,6 +207,7 @@ class Player:
         has_endpoints = any(map(self._is_endpoint, self._control_plane.pods_of("dns", node)))
         has_backends = any(map(self._is_backend, self._control_plane.pods_of(plan.BACKEND, node)))
         self._next_step(Disruption.EARLY_BOOT if has_endpoints or has_backends else Disruption.BOOT)
+        node.routes_late_s = event.routes_late_s
         await self._boot(node, event.kube_proxy_late_s, event.first_sync_s)
 
     def _is_endpoint(self, pod: Pod) -> bool:

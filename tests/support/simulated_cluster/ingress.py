@@ -24,7 +24,7 @@ RETRANSMISSIONS: Final = 3
 
 
 class IngressContainer(ServerContainer):
-    """It has no health checks, and tries no second backend. It is ready once it has read the `endpoints`."""
+    """It has no health checks, and tries no second backend. It is ready once it has read the `endpoints`, or before."""
 
     def __init__(self, world: World, pod: Pod, api: ApiServer, control_plane: ControlPlane, path: PacketPath) -> None:
         super().__init__(world, pod)
@@ -42,6 +42,10 @@ class IngressContainer(ServerContainer):
 
     async def _watch(self, informer: Informer) -> None:
         chance = self._world.chance("ingress", self.pod.node.name)
+        if late_s := self.pod.node.routes_late_s:
+            self.pod.node.routes_late_s = 0
+            self._has_synced = True
+            await asyncio.sleep(late_s)
         while True:
             await informer.wait()
             endpoints = self._current_endpoints()

@@ -72,7 +72,7 @@ class KubeProxy:
         if health_check is not None and port not in {HEALTHZ_PORT, METRICS_PORT}:
             return health_check(ip_address(host))
         is_open = port in self._local_endpoints or port in self.own_ports
-        if not self._has_started or not is_open:
+        if not self._has_started or self.process.exited or not is_open:
             return Result.REFUSED
         if self.process.closed and not await self._world.until(lambda: not self.process.closed, HEALTHZ_TIMEOUT_S):
             return Result.TIMEOUT

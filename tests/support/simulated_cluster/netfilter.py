@@ -23,6 +23,8 @@ from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import FIRST, Network
 from tests.support.simulated_cluster.world import World
 
+BUSY_HOST_FACTOR: Final = 10
+"""How much longer nft takes while all containers of its host are stopping."""
 PROGRAM_S: Final = (0.01, 0.06)
 """How long one run of nft or conntrack takes."""
 CONNTRACK_MAX: Final = 131072
@@ -83,7 +85,7 @@ async def _run_program(world: World, node: Node, *name: str) -> None:
 
 
 class Nft:
-    """An NftTable. A commit that has begun happens even if the speaker dies or stalls meanwhile."""
+    """An NftTable. A commit that has begun happens even if the speaker stalls meanwhile, but its exit kills nft."""
 
     def __init__(self, world: World, node: Node, kind: Kind) -> None:
         self.loaded = False
@@ -104,8 +106,14 @@ class Nft:
             if self._node.quirks.nft_fails:
                 await self._run_nft()
             took_s = self._world.chance(self._node.name, "commit", self._kind.family).uniform(*PROGRAM_S)
-            self._world.after(took_s, self._commit, rules, partial, self._node.boots)
-            await asyncio.sleep(took_s)
+            if self._node.kubelet.shutting_down:
+                took_s *= BUSY_HOST_FACTOR
+            commit = self._world.after(took_s, self._commit, rules, partial, self._node.boots)
+            try:
+                await asyncio.sleep(took_s)
+            except asyncio.CancelledError:
+                commit.cancel()
+                raise
             self.loaded = bool(rules.chains)
 
     def _commit(self, rules: Ruleset, is_partial: bool, boots: int) -> None:  # noqa: FBT001 - a callback

@@ -87,6 +87,8 @@ class Node(Host):
         self.quirks = Quirks()
         self.speaker: SpeakerContainer | None = None
         """The last one that was started."""
+        self.routes_late_s = 0.0
+        """For how long its next ingress controller is ready without routes."""
         self.speaker_delay_s = 0.0
         """How much longer the next start of a speaker takes."""
         self.watch_stalls = 0

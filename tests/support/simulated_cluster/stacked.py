@@ -86,10 +86,13 @@ class StackedControlPlane:
             self._follow()
 
     def shut_down(self, node: Node) -> None:
-        """Close the connections of a node's API server, as it does on SIGTERM."""
+        """Stop a node's control plane. Its API server closes its connections on SIGTERM."""
         for connection in list(self._connections):
             if connection.server is node:
                 self.close(connection)
+        if node in self._running:
+            self._running.remove(node)
+            self._follow()
 
     def _follow(self) -> None:
         self._running = [node for node in self._running if node.powered]

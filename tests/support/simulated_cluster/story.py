@@ -214,6 +214,8 @@ class Downtime(Event, frozen=True, kw_only=True):
     seconds: float
     kube_proxy_late_s: float = 0
     first_sync_s: float = 0
+    routes_late_s: float = 0
+    """For how long its ingress controller is ready without routes, like Traefik if it starts before kube-proxy."""
 
     aftermath_s: ClassVar[float] = 8
 
@@ -230,6 +232,9 @@ class Reboot(Downtime, frozen=True, kw_only=True):
 
 class PowerOff(Downtime, frozen=True, kw_only=True):
     """An ordinary `poweroff`: the host stops the kubelet and the containers, and nobody tells Kubernetes."""
+
+    halt_s: float | None = None
+    """How long the host still answers: from 2 s, to 90 s if a unit ignores SIGTERM. The default is that of the player."""
 
     disruption = Disruption.POWEROFF
 

@@ -74,8 +74,8 @@ class World:
 
     # The network and the control plane belong to no daemon, even if one has set them in motion.
 
-    def after(self, delay_s: float, action: Callable[..., object], *arguments: Any) -> None:
-        self._outside.after(delay_s, action, *arguments)
+    def after(self, delay_s: float, action: Callable[..., object], *arguments: Any) -> Call:
+        return self._outside.after(delay_s, action, *arguments)
 
     def at(self, time: float, action: Callable[..., object], *arguments: Any) -> None:
         self.after(time - self.now, action, *arguments)

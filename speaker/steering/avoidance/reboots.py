@@ -1,0 +1,159 @@
+"""Follows each node through a reboot, during which its Pods may be ready in Kubernetes without working. A pure state machine.
+
+systemd stops the kubelet together with the containers, so nobody tells Kubernetes, and the host answers for up to 90 s more.
+After the boot, an ingress controller can be ready half a minute before it has routes.
+
+    stage            the evidence                                                    it ends
+    SPEAKER_STOPPED  its speaker has left, but that Pod is neither deleted nor down  when Kubernetes shows either
+    SHUTTING_DOWN    its Node or its speaker says so (gossip/hosts/host_watch.py)    when the host falls silent
+    OFF              it has no speaker, and its host is silent                       when the host or an endpoint is back
+    BOOTING          it was OFF, and its speaker has yet to join                     when that joins
+    BOOTED           its speaker reports the wait after a boot                       with that wait
+
+A stage that outlasts its limit has no more effect, so the Pods of a node whose speaker never returns stay in use.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from config.model import NodeName
+from speaker.decide.health import Check, Fault, NodeHealth, Stopping
+from speaker.decide.peer_table import Host, PeerTable, PodSign, SpeakerState
+from speaker.decide.promises import REPLACEMENT_S, SHUTDOWN_S
+from speaker.decide.world import World
+
+
+class Stage(StrEnum):
+    """How far a node is in a reboot. The value completes "because it ..." in logs and Events."""
+
+    SPEAKER_STOPPED = "may be shutting down"
+    SHUTTING_DOWN = "is shutting down"
+    OFF = "is off"
+    BOOTING = "may be booting"
+    BOOTED = "has just booted"
+
+
+LIMITS_S: Final = {Stage.SPEAKER_STOPPED: SHUTDOWN_S, Stage.SHUTTING_DOWN: SHUTDOWN_S, Stage.BOOTING: REPLACEMENT_S}
+SHORTEST_BOOT_S: Final = 3.0
+"""A host that answers again sooner has only paused."""
+_PROXY_STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
+_NO_REPORT: Final = NodeHealth()
+
+
+class _Entry(NamedTuple):
+    stage: Stage
+    since: float
+
+
+class Reboots:
+    """The stage of each node that is in a reboot. Call step() after every change, and at `wake_at`."""
+
+    def __init__(self) -> None:
+        self.stages: dict[NodeName, Stage] = {}
+        """The stages that are within their limit."""
+        self.wake_at: float | None = None
+        self._entries: dict[NodeName, _Entry] = {}
+
+    def step(self, world: World, peers: PeerTable, in_use: Container[str | None], now: float) -> None:
+        """Move each node to its next stage. `in_use` has the missing nodes on which an endpoint is in use."""
+        for node in sorted({*self._entries, *peers.watched(), *_with_signs(world)}):
+            stage = self._next_stage(node, world, peers, in_use, now)
+            if stage is None:
+                self._entries.pop(node, None)
+            elif node not in self._entries or self._entries[node].stage is not stage:
+                self._entries[node] = _Entry(stage, now)
+
+        self.stages = {}
+        deadlines = []
+        for node, entry in self._entries.items():
+            ends_at = entry.since + LIMITS_S.get(entry.stage, math.inf)
+            if now < ends_at:
+                self.stages[node] = entry.stage
+            if now < ends_at < math.inf:
+                deadlines.append(ends_at)
+        self.wake_at = min(deadlines, default=None)
+
+    def nodes(self, *stages: Stage) -> set[NodeName]:
+        """Return the nodes that are in one of these stages."""
+        return {node for node, stage in self.stages.items() if stage in stages}
+
+    def latest_boots(self, world: World, peers: PeerTable) -> set[NodeName]:
+        """Return the nodes that have booted last: at most half of those that are up, because the rest get all the traffic."""
+        if _PROXY_STARTING in world.cluster.health.get(world.me, _NO_REPORT).faults:
+            return set()  # A redirect would let probes pass through this node, which ends its wait for kube-proxy.
+
+        def boot_order(node: NodeName) -> tuple[bool, float, bool, str]:
+            entry = self._entries[node]
+            return entry.stage is Stage.BOOTING, entry.since, node == world.me, node
+
+        booted = self.nodes(Stage.BOOTING, Stage.BOOTED)
+        if not booted:
+            return set()
+        up = (peers.names | booted) - self.nodes(Stage.SPEAKER_STOPPED, Stage.SHUTTING_DOWN)
+        latest_first = sorted(booted, key=boot_order, reverse=True)
+        return set(latest_first[: len(up) // 2])
+
+    def _next_stage(
+        self, node: NodeName, world: World, peers: PeerTable, in_use: Container[str | None], now: float
+    ) -> Stage | None:
+        if node not in world.cluster.nodes:
+            return None
+        if _has_speaker(node, world, peers):
+            return _reported_stage(node, world, peers)
+        host = peers[node].host
+        if host is Host.SILENT:
+            return Stage.OFF
+        match self._entries.get(node):
+            case (Stage.OFF, since) if host is Host.ANSWERS:
+                return Stage.BOOTING if now >= since + SHORTEST_BOOT_S else None
+            case (Stage.OFF, _):  # After a long downtime nobody probes the host, so the first sign is a ready endpoint.
+                has_returned = host is Host.UNWATCHED and node in in_use
+                return Stage.BOOTING if has_returned else Stage.OFF
+            case (Stage.BOOTING, _):
+                return Stage.BOOTING
+            case (Stage.SHUTTING_DOWN, _):
+                return Stage.OFF if host is Host.UNWATCHED else Stage.SHUTTING_DOWN
+        return _stage_without_speaker(node, world, peers)
+
+
+def _with_signs(world: World) -> set[NodeName]:
+    """Return the nodes whose Node or health report shows a reboot."""
+    nodes = {node.name for node in world.cluster.nodes.values() if node.shutting_down}
+    for node, health in world.cluster.health.items():
+        if health.restart.stopping is Stopping.MAY_SHUT_DOWN or _waits_after_boot(health):
+            nodes.add(node)
+    return nodes
+
+
+def _has_speaker(node: NodeName, world: World, peers: PeerTable) -> bool:
+    """Return whether a node's speaker is a member, also in the snapshot, which brings its report a moment later."""
+    members = world.cluster.members
+    return node in peers.names and (members is None or node in members)
+
+
+def _reported_stage(node: NodeName, world: World, peers: PeerTable) -> Stage | None:
+    health = world.cluster.health.get(node, _NO_REPORT)
+    if node != world.me:
+        if world.cluster.nodes[node].shutting_down or peers[node].announced_shutdown:
+            return Stage.SHUTTING_DOWN
+        if health.restart.stopping is Stopping.MAY_SHUT_DOWN:
+            return Stage.SPEAKER_STOPPED
+    return Stage.BOOTED if _waits_after_boot(health) else None
+
+
+def _stage_without_speaker(node: NodeName, world: World, peers: PeerTable) -> Stage | None:
+    row = peers[node]
+    if world.cluster.nodes[node].shutting_down or row.announced_shutdown:
+        return Stage.SHUTTING_DOWN
+    health = world.cluster.health.get(node, _NO_REPORT)
+    is_replaced = health.restart.stopping is Stopping.REPLACED
+    left_unnoticed = row.speaker is SpeakerState.LEFT and row.pod is PodSign.STILL_READY
+    return Stage.SPEAKER_STOPPED if left_unnoticed and not is_replaced else None
+
+
+def _waits_after_boot(health: NodeHealth) -> bool:
+    return _PROXY_STARTING in health.faults
