@@ -141,6 +141,13 @@ class Service(View, frozen=True, kw_only=True):
         """Whether it has no cluster IP, so that clients connect to its Pods one by one."""
         return self.spec.cluster_ip == HEADLESS
 
+    @property
+    def cluster_ips(self) -> tuple[str, ...]:
+        """Its cluster IP in each family; none if it is headless."""
+        if self.is_headless or not self.spec.cluster_ip:
+            return ()
+        return self.spec.cluster_ips or (self.spec.cluster_ip,)
+
 
 class ObjectReference(ApiStruct, frozen=True, kw_only=True):
     """Points at an object: the subject of an Event, or the Pod of an endpoint."""

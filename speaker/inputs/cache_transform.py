@@ -16,7 +16,6 @@ from config.rules import MAINTENANCE, PREFIXES
 from metallb_py.kube import resources
 from metallb_py.kube.interning import interned
 from metallb_py.kube.objects import (
-    HEADLESS,
     NETWORK_UNAVAILABLE,
     SERVICE_NAME_LABEL,
     Condition,
@@ -52,12 +51,16 @@ def service(view: Service) -> Service:
     annotations = view.metadata.annotations or {}
     # Other annotations may be long: `kubectl apply` keeps a copy of the whole object in one.
     ours = {interned(name): interned(text) for name, text in annotations.items() if name.startswith(PREFIXES)}
+    is_dual_stack = len(spec.cluster_ips or ()) > 1
     return Service(
         metadata=_metadata(view.metadata, view.metadata.labels, ours, created=interned(view.metadata.creation_timestamp)),
         spec=ServiceSpec(
             type=intern(spec.type),
             ports=tuple(_port(port.name, port.protocol, port.port) for port in spec.ports or ()),
-            cluster_ip=HEADLESS if view.is_headless else "",
+            cluster_ip=spec.cluster_ip,
+            cluster_ips=spec.cluster_ips if is_dual_stack else None,
+            external_ips=spec.external_ips,
+            publish_not_ready_addresses=spec.publish_not_ready_addresses,
             load_balancer_class=interned(spec.load_balancer_class),
             external_traffic_policy=intern(spec.external_traffic_policy),
             internal_traffic_policy=intern(spec.internal_traffic_policy),

@@ -12,10 +12,12 @@ from typing import Final, NamedTuple
 
 from config.model import NodeName, ServiceKey
 from metallb_py.kernel.netfilter.flows import Client, Frontend
-from metallb_py.kube.objects import Endpoint, EndpointSlice
+from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
+from speaker.decide.world import World
 from speaker.lost_pods import Candidate
 from speaker.steering.avoidance.endpoints import PORT_NUMBERS, Backend, PodRedirects
-from speaker.steering.avoidance.workloads import pod_name
+from speaker.steering.avoidance.redirect_table import Caches
+from speaker.steering.avoidance.workloads import pod_name, workload_of
 
 REPLACEMENTS_MAX: Final = 8
 """For one port of a Pod. Each node chooses other ones, so the load still spreads."""
@@ -40,9 +42,18 @@ class Listing(NamedTuple):
         _, name = self.pod
         return bool(name)
 
+    @property
+    def workload(self) -> str:
+        """The name that its Pod shares with those of the same template."""
+        _, name = self.pod
+        return workload_of(name)
+
 
 class PodChoice:
-    """Chooses replacements for lost Pods from their Services' EndpointSlices, and collects them in `redirects`."""
+    """Chooses replacements for lost Pods from their Services' EndpointSlices, and collects them in `redirects`.
+
+    It redirects no port that one of the `headless` Services lists, and none of the IPs in `non_pods`.
+    """
 
     def __init__(
         self,
@@ -50,6 +61,9 @@ class PodChoice:
         clients: Mapping[str, set[ServiceKey]],
         slices: Mapping[ServiceKey, Sequence[EndpointSlice]],
         unreliable: AbstractSet[NodeName],
+        *,
+        headless: AbstractSet[ServiceKey] = frozenset(),
+        non_pods: AbstractSet[str] = frozenset(),
     ) -> None:
         self.redirects = PodRedirects()
         self._me = me
@@ -57,6 +71,8 @@ class PodChoice:
         self._client_ips = {client: ip_address(client) for client in clients}
         self._slices = slices
         self._unreliable = unreliable
+        self._headless = headless
+        self._non_pods = non_pods
         self._by_service: dict[ServiceKey, list[Listing]] = defaultdict(list)
         self._by_pod: dict[tuple[str, str], list[Listing]] = defaultdict(list)
         self._by_address: dict[str, list[Listing]] = defaultdict(list)
@@ -85,10 +101,13 @@ class PodChoice:
             listings = self._by_address[address]
             belongs_to_another = any(listing.pod != pod or listing.node != node for listing in listings)
             clients = self._clients_of(address)
-            if belongs_to_another or not clients:
+            if belongs_to_another or address in self._non_pods or not clients:
                 continue
             for port in sorted({port for listing in listings for port in listing.ports}):
                 services = {listing.service for listing in listings if port in listing.ports}
+                if headless := services & self._headless:
+                    self.redirects.skipped["/".join(pod)] = f"Service {min(headless)} is headless, and lists port {port}"
+                    continue
                 replacements = self._replacements(address, port, services, unusable)
                 if replacements and not self.is_full:
                     frontend = Frontend(ip_address(address), "tcp", port)
@@ -106,11 +125,15 @@ class PodChoice:
         ]
 
     def _replacements(self, lost: str, port: int, services: set[ServiceKey], unusable: AbstractSet[NodeName]) -> list[str]:
+        """Return the IPs of the replacements. Another workload behind the same Service may be a canary, so it comes last."""
         serving: list[set[tuple[str, str | None]]] = []
         for key in services:
             ready = (listing for listing in self._by_service[key] if listing.is_pod and listing.ready and port in listing.ports)
             serving.append({(listing.address, listing.node) for listing in ready if listing.node not in unusable})
         usable = {address: node for address, node in set.intersection(*serving) if _is_ipv6(address) == _is_ipv6(lost)}
+        workload = self._by_address[lost][0].workload
+        siblings = {address: node for address, node in usable.items() if self._by_address[address][0].workload == workload}
+        usable = siblings or usable
         reliable = [address for address, node in usable.items() if node not in self._unreliable]
         shuffled = sorted(reliable or usable, key=lambda address: zlib.crc32(f"{address} {lost} {self._me}".encode()))
         return list(islice(filter(is_ip, shuffled), REPLACEMENTS_MAX))
@@ -141,6 +164,24 @@ def listings_of(key: ServiceKey, slices: Iterable[EndpointSlice], only_on: NodeN
                 yield Listing(key, pod, endpoint.node_name, endpoint.addresses[0], _is_ready(endpoint), ports)
 
 
+def addresses_of(service: Service | None) -> Iterator[str]:
+    """Yield the cluster IPs and the external IPs of a Service."""
+    if service is not None:
+        yield from service.cluster_ips
+        yield from service.spec.external_ips or ()
+        yield from (ingress.ip for ingress in service.status.load_balancer.ingress or ())
+
+
+def non_pod_addresses(caches: Caches, world: World) -> Iterator[str]:
+    """Yield the IPs of Services and nodes. They are no Pod's own IP, whatever an EndpointSlice says."""
+    for key in caches.services_with_slices():
+        yield from addresses_of(caches.cached_service(key))
+    for service in world.services.values():
+        yield from map(str, service.addresses)
+    for node in world.cluster.nodes.values():
+        yield from map(str, node.addresses)
+
+
 def _is_ready(endpoint: Endpoint) -> bool:
     """Return whether an endpoint is ready, serving and not terminating.
 
@@ -161,15 +202,14 @@ def _ports(endpoint_slice: EndpointSlice) -> Iterator[int]:
 
 
 def is_ip(text: str) -> bool:
-    """Return whether an endpoint's address is a valid IP.
+    """Return whether an endpoint's address is an IP in its canonical form, so that it can be compared as text.
 
     The API server accepts names, and leading zeros. This is slow, so only the chosen addresses are checked.
     """
     try:
-        ip_address(text)
+        return str(ip_address(text)) == text
     except ValueError:
         return False
-    return True
 
 
 def _is_ipv6(address: str) -> bool:

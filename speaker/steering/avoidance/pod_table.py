@@ -5,7 +5,7 @@ such a TCP connection overrides what a program asked for, so each of its three p
 
     client        a Pod on this node that is an endpoint of one of our LoadBalancer Services, does not opt out, and is no peer of the lost Pod
     lost Pod      one that fast failover would mark, and that nobody addresses for its own sake
-    replacement   a Pod that is ready in all Services that the lost Pod serves on that port
+    replacement   a Pod that is ready in all Services that the lost Pod serves on that port, and of its own workload if possible
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
 from speaker.lost_pods import Candidate, PodSelection, opts_out
 from speaker.steering.avoidance.endpoints import PodRedirects, endpoints_in
-from speaker.steering.avoidance.pod_choice import Listing, PodChoice, is_ip, listings_of
+from speaker.steering.avoidance.pod_choice import Listing, PodChoice, addresses_of, is_ip, listings_of, non_pod_addresses
 from speaker.steering.avoidance.redirect_table import Caches
 from speaker.steering.avoidance.workloads import Nature, Workloads
 
@@ -123,7 +123,7 @@ class PodTable:
         for endpoint in endpoints_in(self._caches.slices_of(key)):
             if endpoint.node_name in nodes or not self._lost_addresses.isdisjoint(endpoint.addresses):
                 return True
-        return False
+        return not self._lost_addresses.isdisjoint(addresses_of(self._caches.cached_service(key)))
 
     def _derive(self, world: World) -> PodRedirects:
         avoided = self._failed | self._unreliable
@@ -132,7 +132,11 @@ class PodTable:
         self._lost_addresses = {address for key in keys for address in self._addresses_on(avoided, key)}
         self._involved = {key: self._source(key) for key in keys if self._is_involved(key, world)}
         slices = {key: self._caches.slices_of(key) for key in sorted(self._involved)}
-        choice = PodChoice(world.me, clients, slices, self._unreliable)
+        if not self._lost_addresses:
+            return PodRedirects()
+        headless = {key for key, source in self._involved.items() if source.service and source.service.is_headless}
+        non_pods = self._lost_addresses.intersection(non_pod_addresses(self._caches, world))
+        choice = PodChoice(world.me, clients, slices, self._unreliable, headless=headless, non_pods=non_pods)
         for node in sorted(avoided, key=lambda node: (node not in self._failed, node)):
             if choice.is_full:
                 break
@@ -200,8 +204,6 @@ class PodTable:
         services = sorted(map(ServiceKey, candidate.services))
         for key in services:
             service = self._caches.cached_service(key)
-            if service is not None and service.is_headless:
-                return f"Service {key} is headless"
             if service is not None and service.spec.session_affinity == "ClientIP":
                 return f"Service {key} has sessionAffinity"
         nature = self.workloads.nature(services, candidate.name)

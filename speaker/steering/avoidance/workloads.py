@@ -131,12 +131,13 @@ class Workloads:
         if pod in samples:
             return samples[pod]
         for name, sample in samples.items():
-            if sample.has_owner and _stem(name) == _stem(pod):
+            if sample.has_owner and workload_of(name) == workload_of(pod):
                 return sample
         return None
 
 
-def _stem(pod: str) -> str:
+def workload_of(pod: str) -> str:
+    """Return the part of a Pod's name that it shares with the other Pods of its template."""
     stem, _, _ = pod.rpartition("-")
     return stem or pod
 

@@ -85,7 +85,7 @@ def test_a_replacement_that_stops_being_ready_is_dropped(site, spec):
 @pytest.mark.parametrize(
     ("pods", "settings", "reason"),
     [
-        ("web-2 web-3", {"clusterIP": "None", "port": 7000}, "headless"),
+        ("web-2 web-3", {"clusterIP": "None"}, "headless"),
         ("web-2 web-3", {"sessionAffinity": "ClientIP", "port": 7000}, "sessionAffinity"),
         ("web-2 web-3", {"setting": "false", "port": 7000}, "opts out"),
         ("web-3", {"port": 7000}, "no ready endpoint"),
@@ -113,6 +113,44 @@ def test_a_pod_with_state_or_on_the_host_network_is_not_replaced(site, pod, sett
     site.pods["web"] = pod
     site.put("web", "web-1 web-2 web-3", setting=setting)
     assert bool(site.replacements()) == is_replaced
+
+
+def test_a_headless_service_rules_out_only_its_own_ports(site):
+    site.put("gossip", "web-1 web-2 web-3", port=9094, clusterIP="None")
+    assert [frontend.port for frontend in site.redirects().backends] == [80]
+
+
+def test_another_workload_replaces_a_pod_only_if_none_of_its_own_is_ready(site):
+    site.put("web", "web-1 web-3 other-2")
+    assert site.replacements() == {ip("web-1")}
+    site.put("web", "web-1! web-3 other-2")
+    assert site.replacements() == {ip("other-2")}
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"clusterIP": "10.96.0.80"},
+        {"clusterIP": "fd00::80", "clusterIPs": ["fd00::80", "10.96.0.80"]},
+        {"externalIPs": ["10.96.0.80"]},
+    ],
+)
+def test_a_slice_that_names_the_ip_of_a_service_gets_no_redirect(site, spec):
+    site.put("web", "web-2 web-3", addresses={"web-3": "10.96.0.80"})
+    assert site.redirects().backends
+    site.put("other", "other-2", **spec)
+    assert not site.redirects().backends
+
+
+def test_a_slice_that_names_an_external_ip_gets_no_redirect(site):
+    site.put("web", "web-2 web-3", addresses={"web-3": site.world.services["default/ingress"].addresses[0]})
+    assert not site.redirects().backends
+
+
+def test_another_spelling_of_a_services_ip_gets_no_redirect(site):
+    site.put("ingress", "ingress-1", type="LoadBalancer", versions=(6,), clusterIP="fd00::80")
+    site.put("web", "web-2 web-3", versions=(6,), addresses={"web-3": "fd00:0::80"})
+    assert not site.redirects().backends
 
 
 def test_a_pod_that_has_not_been_read_is_not_replaced_until_it_is(site):
