@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from config.model import IPAddress
 from metallb_py.kernel import sysctl
 from metallb_py.kernel.netfilter import conntrack
-from metallb_py.kernel.netfilter.flows import Flow, FlowGroup
+from metallb_py.kernel.netfilter.flows import Flow, FlowGroup, Translation
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
 from metallb_py.kernel.netfilter.table import Table
 from metallb_py.kernel.netlink import gateways, routing, survey
@@ -56,6 +56,9 @@ class Conntrack(Protocol):
 
     def flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
         """Yield batches of the flows to these IPs."""
+
+    async def translations(self) -> set[Translation]:
+        """Return the destination NATs of the open TCP connections."""
 
     async def delete_closed(self, addresses: Collection[IPAddress]) -> None:
         """Delete the TIME_WAIT entries of these IPs."""

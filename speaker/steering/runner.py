@@ -34,6 +34,7 @@ from speaker.steering.forwarding.forwarder import Change, Forwarder
 from speaker.steering.forwarding.gaps import Gaps
 from speaker.steering.forwarding.phase import ForwardingPhase, PhaseEvent
 from speaker.steering.full_conntrack import FullConntrack
+from speaker.steering.loading.flow_cleaner import FlowCleaner
 from speaker.steering.loading.kernel import SteeringKernel
 from speaker.steering.loading.loader import TICK_S, Watched
 from speaker.steering.probe.runner import Probes
@@ -50,7 +51,7 @@ IPS_PER_BATCH: Final = 100
 class Steering:
     """Coordinates connection forwarding and endpoint avoidance.
 
-    Keep the tasks of `kernel` and `probes` running. `publish` tells the other speakers what this one can do.
+    Keep the tasks of `kernel`, `cleaner` and `probes` running. `publish` tells the other speakers what this one can do.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class Steering:
         self._forwarder = Forwarder(observer.world, plan, self._peers)
         self._avoider = Avoider(observer, pods)
         self.kernel = SteeringKernel(self._on_result, self._step_unless_deferred, host, proxy, self._uplinks)
+        self.cleaner = FlowCleaner(observer, self._peers, self.kernel, host.conntrack, self._step_unless_deferred)
         self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
         self._full_conntrack = FullConntrack(host.read_sysctl)
         self._has_backlog = True
@@ -244,6 +246,7 @@ class Steering:
         else:
             doomed = self._avoider.step(self._observer.world, self._peers, self._now(), cut_off=cut_off)
         kernel.want(self._avoider.redirects, doomed)
+        self.cleaner.follow(self._avoider.redirects.pods)
         self._avoider_timer.set(self._now() if self._avoider.is_busy else None)
 
     def _decide(self, now: float) -> None:
@@ -336,6 +339,7 @@ class Steering:
                 kernel.avoidance_problem
                 or kernel.avoidance_error
                 or kernel.deleting.problem
+                or self.cleaner.job.problem
                 or kernel.finding_pods.problem
                 or kernel.proxy_problem,
                 quietly=kernel.proxy_starting and cannot_keep == kernel.proxy_problem,

@@ -57,6 +57,7 @@ class SteeringSubsystem:
             "steering": kernel.forward,
             "steering-endpoints": kernel.avoid,
             "steering-flows": kernel.deleting.run,
+            "steering-stale-flows": self.steering.cleaner.job.run,
             "steering-pods": kernel.finding_pods.run,
             "steering-probes": self.steering.probes.run,
         }

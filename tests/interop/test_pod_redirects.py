@@ -11,7 +11,7 @@ import pytest
 
 from lab.waiting import until
 from metallb_py.kernel.netfilter import conntrack
-from metallb_py.kernel.netfilter.flows import Client, Frontend
+from metallb_py.kernel.netfilter.flows import Client, Frontend, Translation
 from metallb_py.kernel.netfilter.table import Table
 from speaker.steering.rules import avoid_rules
 from tests.interop.steered import HOSTS, NODES, Network, count, counted, inside, name, nft, run
@@ -150,3 +150,21 @@ async def test_a_redirected_connection_is_reset_when_its_replacement_is_lost_in_
     pooled.send(b"x")
     with pytest.raises(ConnectionResetError):
         await asyncio.get_running_loop().sock_recv(pooled, 1)
+
+
+async def test_the_flows_of_a_redirect_are_found_and_deleted_while_an_older_connection_survives(overlay: Overlay) -> None:
+    loop = asyncio.get_running_loop()
+    await overlay.redirect_to("lost")
+    older, older_server = await overlay.connect("ingress", overlay.listen("lost"))
+    await overlay.redirect_to("far")
+    redirected, _ = await overlay.connect("ingress", overlay.listen("far"))
+    await overlay.redirect_to("lost")
+
+    with inside("a"):
+        assert await conntrack.translations() == {Translation(str(overlay.ip("lost")), PORT, str(overlay.ip("far")))}
+        await conntrack.delete_flows([(Frontend(overlay.ip("lost"), "tcp", PORT), overlay.ip("far"))])
+    older.send(b"x")
+    assert await loop.sock_recv(older_server, 1) == b"x"
+    redirected.send(b"x")
+    with pytest.raises(ConnectionResetError):
+        await loop.sock_recv(redirected, 1)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Collection, Iterable
 
 from config.model import IPAddress
 from metallb_py.kernel.netfilter import flows, program
-from metallb_py.kernel.netfilter.flows import Client, Flow, FlowGroup, Frontend
+from metallb_py.kernel.netfilter.flows import Client, Flow, FlowGroup, Frontend, Translation
 from metallb_py.kernel.netfilter.program import ProgramError
 
 
@@ -21,6 +21,14 @@ async def flows_to(addresses: Collection[IPAddress], *filters: str) -> AsyncIter
     by_text = {str(address).encode(): address for address in addresses}
     async for lines in _dump(*filters):
         yield list(flows.parse(lines, by_text))
+
+
+async def translations() -> set[Translation]:
+    """Return the destination NATs of the open TCP connections."""
+    in_use: set[Translation] = set()
+    async for lines in _dump("--proto=tcp"):
+        in_use.update(flows.translations_in(lines))
+    return in_use
 
 
 async def _dump(*filters: str) -> AsyncIterator[bytes]:

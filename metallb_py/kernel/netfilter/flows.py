@@ -6,7 +6,7 @@ import re
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -82,6 +82,21 @@ def parse(lines: bytes, addresses: Mapping[bytes, IPAddress]) -> Iterator[Flow]:
             yield Flow(
                 protocol.decode(), state.decode(), source, int(client_port), addresses[address], int(port), endpoint.decode()
             )
+
+
+class Translation(NamedTuple):
+    """A destination NAT of TCP connections. The IPs are text, because parsing them all would be slow."""
+
+    address: str
+    port: int
+    endpoint: str
+
+
+def translations_in(lines: bytes) -> Iterator[Translation]:
+    """Yield the translation of each open TCP connection in the output of `conntrack --dump` that has one."""
+    for protocol, state, _, address, _, port, endpoint in _ENTRY.findall(lines):
+        if protocol == b"tcp" and address != endpoint and state.decode() not in _ENDED:
+            yield Translation(address.decode(), int(port), endpoint.decode())
 
 
 class GroupFinder:

@@ -6,6 +6,7 @@ import asyncio
 from itertools import count
 from typing import Final
 
+from config.model import IPAddress
 from lab.harness.server import PORT
 from metallb_py.kernel.netfilter.flows import Flow
 from tests.support.simulated_cluster.api import ApiServer, Informer
@@ -61,6 +62,9 @@ class IngressContainer(ServerContainer):
                 return view.ready or view.terminating
         return ()
 
+    def pod_with(self, address: IPAddress) -> Pod:
+        return self._control_plane.pods_by_ip[address]
+
     def connect(self, version: int) -> tuple[Packet | None, Trip]:
         """Open a connection to a backend."""
         if not self.endpoints:
@@ -87,6 +91,14 @@ class Upstream:
         self._conntrack = ingress.pod.node.conntrack
         self._version = version
         self._packet: Packet | None = None
+
+    @property
+    def redirected_from(self) -> Pod | None:
+        """The Pod whose IP the connection names, if it has led to another."""
+        if self._packet is None:
+            return None
+        named = self._ingress.pod_with(self._packet.flow.address)
+        return None if named is self.tracked.pod else named
 
     def send(self) -> Trip:
         if self._packet is None:

@@ -12,7 +12,7 @@ from tests.support.simulated_cluster import reach
 from tests.support.simulated_cluster.clients import INSIDE_EVERY, NEW_CLIENT_EVERY, Connection
 from tests.support.simulated_cluster.cluster import Cluster, Service
 from tests.support.simulated_cluster.outcome import Break, Failure, Outcome
-from tests.support.simulated_cluster.packet_path import Trip
+from tests.support.simulated_cluster.packet_path import Loss, Trip
 from tests.support.simulated_cluster.world import Line
 
 NOTE_EVERY_S: Final = 1.0
@@ -81,9 +81,14 @@ class Meter:
             pod_node=connection.tracked.pod.node.name,
             backend_node=connection.backend_node,
             unservable_for_s=None if unservable_since is None else self._world.now - unservable_since,
+            redirect_ended=trip.loss is Loss.FORGOTTEN and self._has_outlived_redirect(connection),
         )
         self._outcome.breaks.append(broken)
         self._note(connection.service, "connection breaks", str(connection), trip)
+
+    def _has_outlived_redirect(self, connection: Connection) -> bool:
+        lost = connection.upstream and connection.upstream.redirected_from
+        return lost is not None and self._cluster.switch.passes(connection.tracked.pod.node, lost.node)
 
     def _note(self, service: Service, kind: str, what: str, trip: Trip) -> None:
         now = self._world.now

@@ -11,7 +11,7 @@ from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
-from metallb_py.kernel.netfilter.flows import Client, Flow, FlowGroup, Frontend
+from metallb_py.kernel.netfilter.flows import Client, Flow, FlowGroup, Frontend, Translation
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
 from metallb_py.kernel.netlink.gateways import RT_TABLE_MAIN
 from metallb_py.kernel.netlink.model import Route
@@ -189,6 +189,16 @@ class Conntrack:
         await self.check()
         current = [packet.flow for packet, tracked in self._node.conntrack.items() if tracked.expires_at > self._world.now]
         yield [flow for flow in current if flow.address in addresses]
+
+    async def translations(self) -> set[Translation]:
+        await _run_program(self._world, self._node, "conntrack", "translations")
+        translations = set()
+        for packet, tracked in self._node.conntrack.items():
+            flow = packet.flow
+            endpoint = tracked.pod.ips[packet.version]
+            if flow.protocol == "tcp" and endpoint != flow.address:
+                translations.add(Translation(str(flow.address), flow.port, str(endpoint)))
+        return translations
 
     async def delete_closed(self, _addresses: Collection[IPAddress]) -> None:
         await self.check()

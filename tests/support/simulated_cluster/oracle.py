@@ -107,7 +107,7 @@ def _judge_breaks(outcome: Outcome) -> Iterator[Finding]:
 def _may_break(broken: Break, step: Step) -> bool:
     """These are the conditions that the manual states for open connections."""
     cell = step.cells[broken.service]
-    if not cell.is_steered:
+    if not cell.is_steered or broken.redirect_ended:
         return True
     is_on_faulty_node = not {broken.node, broken.pod_node, broken.backend_node}.isdisjoint(step.event.node_names)
     if step.disruption in _CUTS_NODE_OFF and is_on_faulty_node:

@@ -39,6 +39,8 @@ class Break:
     """Behind an ingress controller, the node of the Pod that had its requests."""
     unservable_for_s: float | None = None
     """For how long no node has been able to serve all Services on the IP; None if one can."""
+    redirect_ended: bool = False
+    """Whether it had been redirected from a Pod whose node is reachable again."""
 
 
 class Breach(Enum):

@@ -13,7 +13,7 @@ from lab.bench.scale.dimensions.inputs import ME, ROUTER, interface_of
 from metallb_py.kernel.host import LINUX
 from metallb_py.kernel.local_http import Response
 from metallb_py.kernel.netfilter import ruleset
-from metallb_py.kernel.netfilter.flows import Flow, FlowGroup
+from metallb_py.kernel.netfilter.flows import Flow, FlowGroup, Translation
 from metallb_py.kernel.netfilter.ruleset import Kind, Outline, Ruleset
 from metallb_py.kube.client import KubeClient
 from metallb_py.telemetry.log_protocol import Logger
@@ -94,6 +94,9 @@ class _Conntrack:
 
     async def flows_to(self, addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
         yield []
+
+    async def translations(self) -> set[Translation]:
+        return set()
 
     async def delete_closed(self, addresses: Collection[IPAddress]) -> None:
         pass

@@ -1,4 +1,4 @@
-about: The node of a backend and of the watched API server pauses. The redirect breaks no connection.
+about: The node of a backend and of the watched API server pauses. The redirect breaks no connection from before.
 sequential: true
 seed: 0
 layout:
