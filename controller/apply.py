@@ -28,6 +28,7 @@ from metallb_py.kube.resources import SERVICES
 from metallb_py.kube.status_verb import StatusUpdater
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log import get_logger
 
 PACE: Final = QueueLimits(concurrent=32)
@@ -87,7 +88,7 @@ class StatusWriter:
         """Enqueue the Service."""
         self._worker.request(key, reset_backoff=True)
 
-    def pending(self) -> Mapping[str, Mapping[str, Any]]:
+    def pending(self) -> WriteQueue:
         """Services not written yet, for /status."""
         return {str(key): progress for key, progress in sorted(self._worker.pending().items())}
 

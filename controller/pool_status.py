@@ -22,6 +22,7 @@ from metallb_py.kube.resources import IP_ADDRESS_POOLS
 from metallb_py.kube.status_verb import StatusUpdater
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=8, delay_s=DELAY_S, between_s=0.5, first_retry_s=1.0)
@@ -76,7 +77,7 @@ class PoolStatuses:
         """Return the pools whose status is not up to date, for /status."""
         return sorted(self.requests())
 
-    def requests(self) -> Mapping[str, Mapping[str, Any]]:
+    def requests(self) -> WriteQueue:
         """Return the state of these writes, for /status."""
         return {name: progress for name, progress in self._worker.pending().items() if self._needed_update(name) is not None}
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Final
 
 from config.model import Config, ServiceKey
 from config.problem import as_json
@@ -35,6 +35,8 @@ from metallb_py.kube import configuration_state
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.configuration_state import StateWriter
 from metallb_py.kube.errors import KubeError
+from metallb_py.status.controller import ControllerPlan, ControllerStatus, ControllerWorld
+from metallb_py.status.daemon import PendingWrite, WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 OWN_KINDS: Final = frozenset({"IPAddressPool", "Community"})
@@ -301,10 +303,12 @@ class Reconciler:
         await self.retention_store.load()
         await self.run()
 
-    def _blocked(self) -> Mapping[str, Mapping[str, Any]]:
+    def _blocked(self) -> WriteQueue:
         """Return the Services whose write waits for the old holder of their address."""
         return {
-            key: {"state": "waiting for another Service"} for key in self.planner.unconfirmed if self.planner.is_blocked(key)
+            key: PendingWrite(state="waiting for another Service")
+            for key in self.planner.unconfirmed
+            if self.planner.is_blocked(key)
         }
 
     def gauges(self) -> Gauges:
@@ -324,41 +328,40 @@ class Reconciler:
             failures={"service": self.counters.failed_writes, **failures},
         )
 
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> ControllerStatus:
         """Return the body of /status: a summary of the inputs, the decisions, problems and pending writes."""
         planner = self.planner
-        return {
-            "component": "controller",
-            "tasks": len(asyncio.all_tasks()),
-            "world": {
-                "ready": self.counters.config_loaded,
-                "leads": self._leads(),
-                "waiting_for": self._stores.unsynced,
-                "services": len(planner.services),
-                "lb_class": planner.lb_class,
-                "pools": status_view.pools(planner.ledger),
-                "broken_pools": sorted(planner.ledger.broken_pools),
-            },
-            "plan": {
-                "services": status_view.services(planner),
-                "waiting": planner.waiting,
-                "kept_for_deleted": status_view.retained(planner.retention, self._clock()),
-                "previous_addresses": status_view.previous(planner.retention, self._clock()),
-            },
-            "failures": self.configuration.failures.report(),
-            "problems": [as_json(problem) for problem in self.configuration.problems],
-            "pending_writes": {**self._blocked(), **self.writer.pending()},
-            "pending_pool_removal": planner.ledger.doubt.unconfirmed,
-            "pending_pool_statuses": self.pool_statuses.pending,
-            "pending_remembered": self.retention_store.pending,
-            "pending_requests": {
+        return ControllerStatus(
+            tasks=len(asyncio.all_tasks()),
+            world=ControllerWorld(
+                ready=self.counters.config_loaded,
+                leads=self._leads(),
+                waiting_for=self._stores.unsynced,
+                services=len(planner.services),
+                lb_class=planner.lb_class,
+                pools=status_view.pools(planner.ledger),
+                broken_pools=sorted(planner.ledger.broken_pools),
+            ),
+            plan=ControllerPlan(
+                services=status_view.services(planner),
+                waiting=planner.waiting,
+                kept_for_deleted=status_view.retained(planner.retention, self._clock()),
+                previous_addresses=status_view.previous(planner.retention, self._clock()),
+            ),
+            failures=self.configuration.failures.report(),
+            problems=[as_json(problem) for problem in self.configuration.problems],
+            pending_writes={**self._blocked(), **self.writer.pending()},
+            pending_pool_removal=planner.ledger.doubt.unconfirmed,
+            pending_pool_statuses=self.pool_statuses.pending,
+            pending_remembered=self.retention_store.pending,
+            pending_requests={
                 "pool_statuses": self.pool_statuses.requests(),
                 "remembered_addresses": self.retention_store.requests(),
                 "configuration_state": self.states.requests(),
                 "gateway_conditions": self.gateway_conditions.requests(),
             },
-            "failed_writes": dict(self.gauges().failures),
-        }
+            failed_writes=dict(self.gauges().failures),
+        )
 
 
 def _elapsed() -> float:

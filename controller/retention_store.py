@@ -32,6 +32,7 @@ from metallb_py.kube.rbac import lacks_permission
 from metallb_py.kube.resources import CONFIG_MAPS
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 NAME: Final = "metallb-py-remembered-addresses"
@@ -213,7 +214,7 @@ class RetentionStore:
         """Return the Services whose entry in the ConfigMap is outdated, for /status."""
         return sorted({*self._pending, *self._overflow})
 
-    def requests(self) -> Mapping[str, Mapping[str, Any]]:
+    def requests(self) -> WriteQueue:
         """Return the state of the pending write, for /status."""
         return self._worker.pending()
 

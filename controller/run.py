@@ -42,6 +42,7 @@ from metallb_py.kube.leader_election import LeaderElector
 from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, NAMESPACES, resource_of
 from metallb_py.kube.store import generation_fingerprint
+from metallb_py.status.controller import ControllerStatus
 from metallb_py.telemetry.log import get_logger
 from metallb_py.telemetry.server import Listeners, TelemetryServer
 from metallb_py.telemetry.staleness_metrics import StaleViews
@@ -136,8 +137,10 @@ async def serve(settings: Settings, client: KubeClient, stop: asyncio.Event) -> 
     )
     reviewer = AccessReviewer(client, clock=asyncio.get_running_loop().time)
 
-    def status() -> Mapping[str, Any]:
-        return {**leader_tasks.reconciler.status(), "stale_views": client.stale_views()}
+    def status() -> ControllerStatus:
+        document = leader_tasks.reconciler.status()
+        document.stale_views = client.stale_views()
+        return document
 
     server = TelemetryServer(listeners, registry=registry, status=status, authorize=reviewer.authorize)
 

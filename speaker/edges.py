@@ -7,10 +7,10 @@ router discovery for unnumbered BGP peers, and the check of an L2Advertisement's
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from prometheus_client import CollectorRegistry
 
@@ -18,6 +18,7 @@ from memberlist.transport import MakeSockets, Transport
 from metallb_py.kernel.host import LINUX, HostKernel
 from metallb_py.kernel.packets.sockets import OpenSocket, PacketSocket
 from metallb_py.kube.client import KubeClient
+from metallb_py.status.speaker import SpeakerStatus
 from metallb_py.telemetry.server import Authorize, Listeners, ProbeHandler, TelemetryServer
 from speaker import optional
 from speaker.bgp.sessions.probe import Connect, connect_by_tcp
@@ -46,7 +47,7 @@ class MakeHttpServer(Protocol):
         listeners: Listeners,
         *,
         registry: CollectorRegistry,
-        status: Callable[[], Awaitable[Mapping[str, Any]]],
+        status: Callable[[], Awaitable[SpeakerStatus]],
         authorize: Authorize,
         ask: ProbeHandler,
         not_ready: Callable[[], str],

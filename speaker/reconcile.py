@@ -25,13 +25,14 @@ import asyncio
 import gc
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from msgspec.structs import replace
 
 from config.compile import Compiled
 from config.model import IPAddress, NodeName, ServiceKey
 from config.problem import Problem, Severity
+from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
+from metallb_py.status.speaker import REVISION, SpeakerStatus
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
@@ -405,31 +406,33 @@ class Reconciler:
             return ""
         return self.world.join_wait or "applying the first plan"
 
-    def report(self) -> Mapping[str, Any]:
-        """Return the world and the plan for /status."""
-        report: dict[str, Any] = {"bgp": self._bgp.report()}
-        report["health"] = health_status.write(self.world.cluster.health)
-        report["failures"] = self._observer.failures.report()
-        report["world"] = {
-            **status_view.world_summary(self.world),
-            "waiting_for": list(self._observer.stores.waiting_for()),
-            "problems": sorted({str(problem) for problem in self._observer.compiled.problems}),
-        }
-        report["plan"] = self._plan_report()
-        return report
+    def report(self) -> SpeakerStatus:
+        """Return a /status with the sections that the reconcile loop knows. run.py adds the others."""
+        world = status_view.world_summary(self.world)
+        world.waiting_for = list(self._observer.stores.waiting_for())
+        world.problems = sorted({str(problem) for problem in self._observer.compiled.problems})
+        return SpeakerStatus(
+            node=self.world.me,
+            revision=REVISION,
+            bgp=self._bgp.report(),
+            health=health_status.write(self.world.cluster.health),
+            failures=self._observer.failures.report(),
+            world=world,
+            plan=self._plan_report(),
+        )
 
-    def _plan_report(self) -> Mapping[str, Any]:
+    def _plan_report(self) -> SpeakerPlan:
         now = asyncio.get_running_loop().time()
         node_by_mac = self._membership.speakers.node_of
-        services = {}
+        services: dict[str, ElectionStatus] = {}
         for key, decision in sorted(self.plan.decisions.items()):
             explained = self._admission.explain(decision)
             services[key] = status_view.decision(explained)
         conflicts = self._ownership.defense.conflicts(now)
-        return {
-            "pending": len(self._backlog),
-            "handover": status_view.by_address(self._ownership.handover.successors, str),
-            "services": services,
-            "conflicts": status_view.by_address(conflicts, lambda claims: status_view.claims(claims, node_by_mac, now)),
-            "owned": status_view.by_address(self._ownership.owned(), sorted),
-        }
+        return SpeakerPlan(
+            pending=len(self._backlog),
+            handover=status_view.by_address(self._ownership.handover.successors, str),
+            services=services,
+            conflicts=status_view.by_address(conflicts, lambda claims: status_view.claims(claims, node_by_mac, now)),
+            owned=status_view.by_address(self._ownership.owned(), sorted),
+        )

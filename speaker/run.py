@@ -20,6 +20,8 @@ from metallb_py.bootstrap.signals import stop_event
 from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.informer import Reflector
+from metallb_py.status.host import BoundIpStatus
+from metallb_py.status.speaker import SpeakerStatus
 from metallb_py.telemetry.tasks import restart_counter, supervise
 from speaker.decide.health import Stopping
 from speaker.edges import Edges, linux_edges
@@ -151,31 +153,29 @@ class Speaker:
         uses_bgp = any(shares.routed for shares in all_shares)
         return uses_bgp and self.bgp.has_graceful_restart and departure.retains_routes
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> SpeakerStatus:
         """Return the body of /status, but for what TelemetrySubsystem adds."""
         read_sysctl = self.context.edges.kernel.read_sysctl
-        bound_ips = [
-            {"service": bound.service, "address": str(bound.address), "interface": bound.interface}
+        world = self.reconciler.world
+        status = self.reconciler.report()
+        status.tasks = len(asyncio.all_tasks())
+        status.stale_views = self.context.client.stale_views()
+        status.pending_requests = self.api.pending_requests()
+        status.gossip = self.membership.report()
+        status.steering = self.steering.report()
+        status.direct_server_return = self.layer2.direct_return.status()
+        status.return_paths = self.layer2.return_paths.report()
+        status.return_paths.asymmetric = self.layer2.asymmetric_routes.latest
+        status.probes = self.membership.health.probe_status()
+        status.impairments = self.membership.health.impairment_status()
+        status.fast_failover = self.membership.fast_failover_report()
+        status.bfd = self.bgp.bfd.report()
+        status.interfaces = reverse_path.report(world.links, read_sysctl)
+        status.arp_flux = reverse_path.arp_flux(self.layer2.ownership.shared_segments(), read_sysctl)
+        status.strict_arp_off = strict_arp.is_off(self.context.links.addresses, world.sharers, read_sysctl)
+        status.bound_ips = [
+            BoundIpStatus(service=bound.service, address=str(bound.address), interface=bound.interface)
             for bound in self.layer2.find_bound_ips()
         ]
-        return {
-            "component": "speaker",
-            "node": self.context.me,
-            "tasks": len(asyncio.all_tasks()),
-            "stale_views": self.context.client.stale_views(),
-            "pending_requests": self.api.pending_requests(),
-            "gossip": self.membership.report(),
-            "steering": self.steering.report(),
-            "direct_server_return": self.layer2.direct_return.status(),
-            "return_paths": {**self.layer2.return_paths.report(), "asymmetric": self.layer2.asymmetric_routes.latest},
-            "probes": self.membership.health.probe_status(),
-            "impairments": self.membership.health.impairment_status(),
-            "fast_failover": self.membership.fast_failover_report(),
-            "bfd": self.bgp.bfd.report(),
-            "interfaces": reverse_path.report(self.reconciler.world.links, read_sysctl),
-            "arp_flux": reverse_path.arp_flux(self.layer2.ownership.shared_segments(), read_sysctl),
-            "strict_arp_off": strict_arp.is_off(self.context.links.addresses, self.reconciler.world.sharers, read_sysctl),
-            "bound_ips": bound_ips,
-            "takeovers": self.context.metrics.outages.report(),
-            **self.reconciler.report(),
-        }
+        status.takeovers = self.context.metrics.outages.report()
+        return status

@@ -8,7 +8,7 @@ by that controller. So a refusal is also reported by an Event on the Gateway.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from metallb_py.kube.events import EventType
 from metallb_py.kube.objects import ObjectKey, ObjectReference, timestamp
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=4, delay_s=1.0, first_retry_s=1.0)
@@ -53,7 +54,7 @@ class GatewayConditions:
         for key in gateways:
             self._worker.request(key)
 
-    def requests(self) -> Mapping[str, Mapping[str, Any]]:
+    def requests(self) -> WriteQueue:
         """Return the state of these writes, for /status."""
         return self._worker.pending()
 

@@ -23,6 +23,7 @@ from config.selectors import selects
 from lbctl.analysis.prediction import compiled
 from lbctl.facts.model import Facts, Status, labels_of
 from metallb_py.kube import objects
+from metallb_py.status.bgp import SiteStatus
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
@@ -139,7 +140,7 @@ class BgpSimulator:
                 continue
             reported = reported_site(node, facts)
             site = _site(view, facts.lb_namespace)
-            known = None if reported is None else node_facts_status.read(reported, site)
+            known = None if reported is None else node_facts_status.read(msgspec.convert(reported, SiteStatus), site)
             secrets = None if known is None else dict.fromkeys(known.secrets, PasswordSecret(BASIC_AUTH, has_password=True))
             context = ValidationContext(nodes=nodes, node=node, secrets=secrets)
             configured = compile_config(documents, namespaces, self._valid.get(node, {}), context)

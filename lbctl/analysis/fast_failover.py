@@ -12,7 +12,7 @@ from lbctl.analysis import steering
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.members import JOIN_ADVICE, non_members
 from lbctl.facts.model import Facts
-from speaker.failover.status import SelfCheck
+from metallb_py.status.health import SelfCheck
 
 
 def check(facts: Facts) -> list[Finding] | str | None:

@@ -27,6 +27,7 @@ from metallb_py.kube.resources import metallb
 from metallb_py.kube.store import Store, full_fingerprint
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 STATES: Final = metallb("configurationstates", "ConfigurationState")
@@ -111,7 +112,7 @@ class StateWriter:
         """How many writes of the object failed."""
         return self._worker.failures
 
-    def requests(self) -> Mapping[str, Mapping[str, Any]]:
+    def requests(self) -> WriteQueue:
         """The pending write of the object, for /status."""
         return self._worker.pending()
 

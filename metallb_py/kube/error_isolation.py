@@ -7,7 +7,7 @@ unchanged and continues.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from types import TracebackType
 from typing import Final, Self
 
@@ -16,6 +16,7 @@ from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from config.text import MESSAGE_MAX, sanitize
+from metallb_py.status.daemon import FailingObject, FailuresStatus
 from metallb_py.telemetry.log_protocol import Logger
 
 LISTED_MAX: Final = 100
@@ -70,15 +71,15 @@ class Failures(Collector):
         text = "Internal errors while processing a single object. The log names the object."
         yield CounterMetricFamily("metallb_object_failures", text, self.total)
 
-    def report(self) -> Mapping[str, object]:
+    def report(self) -> FailuresStatus:
         """Return the objects that fail at present, for /status."""
         by_object = sorted(self._failing.items(), key=lambda item: (item[0].object, item[0].doing))
         listed = by_object[:LISTED_MAX]
-        return {
-            "total": self.total,
-            "failing": len(self._failing),
-            "objects": [{"object": sanitize(step.object), "doing": step.doing, "error": text} for step, text in listed],
-        }
+        return FailuresStatus(
+            total=self.total,
+            failing=len(self._failing),
+            objects=[FailingObject(object=sanitize(step.object), doing=step.doing, error=text) for step, text in listed],
+        )
 
 
 class Attempt:

@@ -17,6 +17,7 @@ from typing import Any, Final, Generic
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.workqueue import K, QueueLimits, WorkQueue
+from metallb_py.status.daemon import PendingWrite
 from metallb_py.telemetry.log_protocol import Logger
 
 LOGGED_MAX: Final = 100
@@ -79,17 +80,19 @@ class Worker(Generic[K]):
         """Return once nothing is queued or running, except retries."""
         await self._idle.wait()
 
-    def pending(self) -> Mapping[K, Mapping[str, Any]]:
+    def pending(self) -> Mapping[K, PendingWrite]:
         """Return the unfinished keys for /status: their state, and for failing ones how often, why and since when."""
         now = _now()
         wall_time = datetime.now(UTC)
-        by_key: dict[K, Mapping[str, Any]] = {}
+        by_key: dict[K, PendingWrite] = {}
         for key, pending in self._queue.pending().items():
-            fields: dict[str, Any] = {"state": pending.state.value}
+            write = PendingWrite(state=pending.state.value)
             if pending.since is not None:
                 since = wall_time - timedelta(seconds=now - pending.since)
-                fields |= {"failures": pending.failures, "error": pending.error, "since": since.isoformat(timespec="seconds")}
-            by_key[key] = fields
+                write.failures = pending.failures
+                write.error = pending.error
+                write.since = since.isoformat(timespec="seconds")
+            by_key[key] = write
         return by_key
 
     def tries(self, key: K) -> int:

@@ -46,6 +46,7 @@ NEW_NAMES = {
     "lab.traffic": "lab.harness.traffic",
     "metallb_kernel": "metallb_py.kernel",
     "release": "tools.release",
+    "speaker.failover.status": "metallb_py.status.health",
     "telemetry": "metallb_py.telemetry",
     "tests.guest_image": "tests.support.guest_image",
     "tests.programs": "tests.support.programs",

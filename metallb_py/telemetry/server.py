@@ -197,7 +197,7 @@ class TelemetryServer:
 
 def encode_status(status: object) -> bytes:
     """Return any of our values as JSON; equal values give equal bytes."""
-    return msgspec.json.encode(status, enc_hook=_to_json, order="deterministic")
+    return msgspec.json.encode(status, enc_hook=_to_json, order="sorted")
 
 
 def _to_json(value: object) -> object:

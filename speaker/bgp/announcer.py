@@ -19,10 +19,11 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from config.model import Config, PeerName, ServiceKey
 from config.problem import Problem
+from metallb_py.status.bgp import BgpStatus, NotificationStatus, PeerProblem, PeerStatus, VerdictStatus
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import BgpDecision, decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
@@ -31,7 +32,7 @@ from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.model import PeerNotification, Prefix
 from speaker.bgp.notifications import meaning
 from speaker.bgp.peers import node_facts_status
-from speaker.bgp.peers.neighbors import NodeFacts, Peering, PeeringSet, resolve_peerings
+from speaker.bgp.peers.neighbors import LAST_VALID_STAYS, NodeFacts, Peering, PeeringSet, resolve_peerings
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.state import NeighborState
 from speaker.decide.reason import Reason
@@ -93,14 +94,18 @@ def _withdraws_gracefully(before: BgpDecision | None, after: BgpDecision | None)
     return any(cause.reason is Reason.NO_LOCAL_ENDPOINT for cause in after.withdrawn.values())
 
 
-def _notification_report(notification: PeerNotification | None) -> Mapping[str, Any] | None:
+def _problem_report(problem: Problem) -> PeerProblem:
+    return PeerProblem(peer=problem.object.name, text=str(problem), keeps_last_valid=LAST_VALID_STAYS in problem.message)
+
+
+def _notification_report(notification: PeerNotification | None) -> NotificationStatus | None:
     if notification is None:
         return None
-    return {
-        "received": notification.received,
-        "meaning": meaning(notification.code, notification.subcode),
-        "text": notification.text,
-    }
+    return NotificationStatus(
+        received=notification.received,
+        meaning=meaning(notification.code, notification.subcode),
+        text=notification.text,
+    )
 
 
 class _InitialRoutes:
@@ -361,54 +366,56 @@ class Announcer:
         unconfirmed = self._supervisor.sessions.unconfirmed(peering.neighbor.key)
         return len(state.sent.keys() - unconfirmed)
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> BgpStatus:
         """Return sessions and decisions for /status, without passwords and without ExaBGP's output about its configuration."""
         facts = self._synced_facts
         peerings = self.peering_set.peerings
-        return {
-            "peers": {peering.peer: self._peer_report(peering) for peering in peerings},
-            "elsewhere": sorted(self.peering_set.elsewhere),
-            "problems": [str(problem) for problem in self.peering_set.problems],
-            "exabgp_restarts": self._supervisor.restarts,
+        return BgpStatus(
+            peers={peering.peer: self._peer_report(peering) for peering in peerings},
+            elsewhere=sorted(self.peering_set.elsewhere),
+            problems=[str(problem) for problem in self.peering_set.problems],
+            peer_problems=[_problem_report(problem) for problem in self.peering_set.problems],
+            exabgp_restarts=self._supervisor.restarts,
             # lbctl predicts from these facts which sessions the node would have after a change.
-            "site": None if facts is None else node_facts_status.write(facts),
-            "services": {key: self._service_report(key) for key in sorted(self.table.decisions)},
-        }
+            site=None if facts is None else node_facts_status.write(facts),
+            services={key: self._service_report(key) for key in sorted(self.table.decisions)},
+        )
 
-    def _service_report(self, key: ServiceKey) -> Mapping[PeerName, Any]:
-        report = {}
+    def _service_report(self, key: ServiceKey) -> Mapping[str, VerdictStatus]:
+        report: dict[str, VerdictStatus] = {}
         for verdict in self.table.verdicts(key):
-            report[verdict.peer] = {
-                "prefixes": [str(prefix) for prefix in verdict.prefixes],
-                "reason": verdict.reason.value,
-                "detail": verdict.detail,
-            }
+            report[verdict.peer] = VerdictStatus(
+                prefixes=[str(prefix) for prefix in verdict.prefixes],
+                reason=verdict.reason.value,
+                detail=verdict.detail,
+                filter_reasons=[reason.value for reason in verdict.filter_reasons],
+            )
         return report
 
-    def _peer_report(self, peering: Peering) -> Mapping[str, Any]:
+    def _peer_report(self, peering: Peering) -> PeerStatus:
         neighbor = peering.neighbor
         state = self.state_of(peering)
-        configured: dict[str, Any] = {
-            "address": str(neighbor.peer),
-            "port": neighbor.port,
-            "my_asn": neighbor.local_as,
-            "peer_asn": neighbor.peer_as,
-            "router_id": str(neighbor.router_id),
-            "up": False,
-        }
+        report = PeerStatus(
+            address=str(neighbor.peer),
+            port=neighbor.port,
+            my_asn=neighbor.local_as,
+            peer_asn=neighbor.peer_as,
+            router_id=str(neighbor.router_id),
+            up=False,
+        )
         if state is None:
-            return configured
-        unsendable = state.unsendable if state.up else ()
-        return configured | {
-            "peer_asn": neighbor.peer_as or self._learned_asns.get(peering.peer),
-            "up": state.up,
-            "reason": "" if state.up else describe_down_reason(state.down_reason),
-            "cause": "" if state.up else self.causes.get(peering.peer, ""),
-            "established": state.established,
-            "families": sorted(state.families),
-            "hold_time_s": state.hold_time_s,
-            "wanted": len(state.desired),
-            "sent": len(state.sent),
-            "unsendable": [str(prefix) for prefix in unsendable],
-            "notification": _notification_report(state.notification),
-        }
+            return report
+        report.peer_asn = neighbor.peer_as or self._learned_asns.get(peering.peer)
+        report.up = state.up
+        report.established = state.established
+        report.families = sorted(state.families)
+        report.hold_time_s = state.hold_time_s
+        report.wanted = len(state.desired)
+        report.sent = len(state.sent)
+        report.notification = _notification_report(state.notification)
+        if state.up:
+            report.unsendable = [str(prefix) for prefix in state.unsendable]
+        else:
+            report.reason = describe_down_reason(state.down_reason)
+            report.cause = self.causes.get(peering.peer, "")
+        return report

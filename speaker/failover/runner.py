@@ -21,11 +21,11 @@ from metallb_py.kube.errors import KubeError
 from metallb_py.kube.events import EventRecorder
 from metallb_py.kube.objects import Pod
 from metallb_py.kube.store import Store
+from metallb_py.status.health import SelfCheck
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.failover_scope import Scope
 from speaker.failover.marker import Marker, Outcome, check_permission
 from speaker.failover.quorum import Effect, Mark, Quorum
-from speaker.failover.status import SelfCheck
 from speaker.gossip.hosts.host_watch import SendToMembers
 from speaker.gossip.hosts.runner import Hosts
 from speaker.gossip.membership import Membership

@@ -27,6 +27,7 @@ from memberlist.keyring import metallb_keyring
 from memberlist.transport import MakeSockets, Transport
 from metallb_py.bootstrap.flags import FlagError
 from metallb_py.kernel.timer import wait_until
+from metallb_py.status.gossip import BindError, GossipStatus, MemberStatus
 from metallb_py.telemetry.log_protocol import Logger
 from metallb_py.telemetry.tasks import in_own_task
 from speaker.decide.peer_table import PeerTable
@@ -296,25 +297,25 @@ class Membership:
         """Whether something other than the network keeps this speaker from joining: its own socket or address, or the key."""
         return self._agent is None or bool(self._bind_error or self._address.lost or self._joiner.key_mismatches.count)
 
-    def report(self) -> Mapping[str, object]:
+    def report(self) -> GossipStatus:
         """Return the state of memberlist for /status."""
         members = () if self._agent is None else self._agent.members()
         nodes_with_other_key = self._joiner.key_mismatches.minority(self.peers.names)
-        return {
-            "hold": self._join_wait,
-            "address": str(self._config.bind_address),
-            "lost_address": self._address.lost,
-            "bind_error": None if self._bind_error is None else _describe_error(self._bind_error),
-            "profile": self._profile,
-            "profile_configured": self._config.profile,
-            "patience_requested": self._patience_reason,
-            "isolated": self._partition.guard.active,
-            "takeovers_held": self._partition.guard.isolation,
-            "detection": {} if self._agent is None else self._agent.counters(),
-            "refused": {} if self._agent is None else self._agent.rejections(),
-            "other_key": {node: mismatch_message(node) for node in sorted(nodes_with_other_key)},
-            "members": [_describe_member(member) for member in members],
-        }
+        return GossipStatus(
+            hold=self._join_wait,
+            address=str(self._config.bind_address),
+            lost_address=self._address.lost,
+            bind_error=None if self._bind_error is None else _describe_error(self._bind_error),
+            profile=self._profile,
+            profile_configured=self._config.profile,
+            patience_requested=self._patience_reason,
+            isolated=self._partition.guard.active,
+            takeovers_held=self._partition.guard.isolation,
+            detection={} if self._agent is None else self._agent.counters(),
+            refused={} if self._agent is None else self._agent.rejections(),
+            other_key={node: mismatch_message(node) for node in sorted(nodes_with_other_key)},
+            members=[_describe_member(member) for member in members],
+        )
 
     async def run(self, caches_synced: asyncio.Event) -> None:
         """Run memberlist until cancelled. It starts only after the caches have synced, because every member is a candidate.
@@ -498,16 +499,16 @@ class Membership:
             agent.broadcast(self._local_info.encoded)
 
 
-def _describe_error(error: OSError) -> dict[str, object]:
+def _describe_error(error: OSError) -> BindError:
     name = errno.errorcode.get(error.errno or 0, "")
-    return {"errno": name, "message": error.strerror}
+    return BindError(errno=name, message=error.strerror)
 
 
-def _describe_member(member: effects.Member) -> dict[str, object]:
-    return {
-        "name": member.name,
-        "address": str(member.address),
-        "state": member.state.name.lower(),
-        "incarnation": member.incarnation,
-        "profile": member.profile,
-    }
+def _describe_member(member: effects.Member) -> MemberStatus:
+    return MemberStatus(
+        name=member.name,
+        address=str(member.address),
+        state=member.state.name.lower(),
+        incarnation=member.incarnation,
+        profile=member.profile,
+    )

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from config.model import InterfaceAddress, NodeName
 from config.networks import Network
 from metallb_py.kernel.timer import Timer, wait_until
 from metallb_py.kube.objects import ObjectKey
+from metallb_py.status.health import ProbesStatus
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, parse_network
 from speaker.decide.world import Link
@@ -137,7 +138,7 @@ class HealthChecker:
         """Whether a Service proxy has answered on this node."""
         return self._proxy.seen
 
-    def probe_status(self) -> Mapping[str, Any]:
+    def probe_status(self) -> ProbesStatus:
         """Return the state of this speaker's probes for /status."""
         return status.write_probes(self._prober.observed(), ever_answered=bool(self._probed))
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from config.model import Peer
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
+from metallb_py.status.health import ImpairmentStatus, ProbesStatus
 from metallb_py.telemetry.log import get_logger
 from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
@@ -122,13 +123,16 @@ class HealthMonitor:
         if self._checks is not None:
             self._checks.follow_gateways(states)
 
-    def probe_status(self) -> Mapping[str, Any]:
+    def probe_status(self) -> ProbesStatus:
         """Return the state of this speaker's data path probes for /status."""
-        return {} if self._checks is None else self._checks.probe_status()
+        return ProbesStatus() if self._checks is None else self._checks.probe_status()
 
-    def impairment_status(self) -> Mapping[str, Any]:
+    def impairment_status(self) -> Mapping[str, ImpairmentStatus]:
         """Return this node's impairments for /status."""
-        return {kind.value: impairment._asdict() for kind, impairment in self._impairments.items()}
+        return {
+            kind.value: ImpairmentStatus(detail=impairment.detail, remedy=impairment.remedy, ranks_last=impairment.ranks_last)
+            for kind, impairment in self._impairments.items()
+        }
 
     def before_closing_sessions(self) -> None:
         """On SIGTERM, tell the other speakers that the end of the BGP sessions is no sign of a network fault."""

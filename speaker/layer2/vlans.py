@@ -32,8 +32,3 @@ def expected_links(advertisement: L2Advertisement, address: IPAddress, world: Wo
     selection = interfaces.select(world.links, advertisement.interfaces or None, address.version)
     usable_links = (link for link in world.links if link.name in selection.usable)
     return arrival.links_for(address, usable_links)
-
-
-def describe(advertisement: L2Advertisement, span: AddressRange, **fields: str) -> dict[str, object]:
-    """Return an entry of /status about a range of an advertisement's pools."""
-    return {"advertisement": advertisement.name, "first": str(span.first), "last": str(span.last), **fields}

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from config.model import IPAddress
+from metallb_py.status.layer2 import Takeover
 
 HISTORY_MAX: Final = 1000
 """How many moves are kept: more than a node usually has IPs."""
@@ -66,13 +67,13 @@ class Outages:
         """Record that the next node announced an IP while this one still answered for it."""
         self._ended.append(Outage(address, wall_clock, 0.0))
 
-    def report(self) -> Sequence[dict[str, object]]:
+    def report(self) -> Sequence[Takeover]:
         """Return the moves for /status, oldest first."""
         return [
-            {
-                "address": str(outage.address),
-                "announced_at": round(outage.announced_at, 3),
-                "outage_s": round(outage.lasted_s, 3),
-            }
+            Takeover(
+                address=str(outage.address),
+                announced_at=round(outage.announced_at, 3),
+                outage_s=round(outage.lasted_s, 3),
+            )
             for outage in self._ended
         ]

@@ -30,6 +30,7 @@ from metallb_py.kube.resources import Resource
 from metallb_py.kube.store import Store
 from metallb_py.kube.worker import Worker, run_shielded
 from metallb_py.kube.workqueue import QueueLimits
+from metallb_py.status.daemon import PendingWrite, WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
@@ -272,9 +273,9 @@ class StatusReporter:
                 if self._complete and self.store.synced:
                     self._enqueue()
 
-    def pending(self) -> Mapping[str, Mapping[str, Any]]:
+    def pending(self) -> WriteQueue:
         """Return the Services whose status is not written yet, for /status."""
-        queued = {str(key): {"state": "queued"} for key in self._pending}
+        queued = {str(key): PendingWrite(state="queued") for key in self._pending}
         with_writer = {str(key): state for key, state in self._writer.pending().items()}
         return queued | with_writer
 

@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import count
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from config.gateway import ReturnPathNumbers
 from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.host import HostKernel
+from metallb_py.status.host import GatewayProblem, IpRange, ReturnPathsStatus, ReturnPathStatus
 from speaker.decide.health import OFF_LINK, Check, Fault, GatewayState
 from speaker.decide.world import World
 from speaker.layer2 import vlans
@@ -70,7 +71,7 @@ class ReturnPaths:
         self._too_strict: set[ReturnPath] = set()
         self._errors: dict[ReturnPath, str] = {}
         self._warned: set[tuple[str, str]] = set()
-        self._failing: list[dict[str, object]] = []
+        self._failing: list[GatewayProblem] = []
 
     async def run(self, caches_synced: asyncio.Event) -> None:
         """Keep the return paths installed and check their gateways, until cancelled."""
@@ -210,7 +211,14 @@ class ReturnPaths:
                 if not problem:
                     continue
                 for span in vlans.ranges_of(advertisement, ip.version, world):
-                    self._failing.append(vlans.describe(advertisement, span, gateway=str(ip), problem=problem))
+                    entry = GatewayProblem(
+                        advertisement=advertisement.name,
+                        first=str(span.first),
+                        last=str(span.last),
+                        gateway=str(ip),
+                        problem=problem,
+                    )
+                    self._failing.append(entry)
                     self._warned.add((advertisement.name, f'node "{world.me}" does not reply through {ip}: {problem}'))
         for name, text in sorted(self._warned - warned_before):
             self._warn(name, text)
@@ -242,21 +250,21 @@ class ReturnPaths:
                 await self._apply([])
         self._kernel.table.close()
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> ReturnPathsStatus:
         """Return the state for /status."""
-        return {
-            "paths": [self._describe(path) for path in self._paths],
-            "problems": self._failing,
-        }
+        return ReturnPathsStatus(
+            paths=[self._describe(path) for path in self._paths],
+            problems=self._failing,
+        )
 
-    def _describe(self, path: ReturnPath) -> dict[str, object]:
+    def _describe(self, path: ReturnPath) -> ReturnPathStatus:
         ranges_in_effect = () if self._errors.get(path) else path.ranges
-        return {
-            "interface": path.link.name,
-            "gateway": str(path.gateway),
-            "subnets": [str(subnet) for subnet in path.subnets],
-            "ranges": [{"first": str(span.first), "last": str(span.last)} for span in ranges_in_effect],
-        }
+        return ReturnPathStatus(
+            interface=path.link.name,
+            gateway=str(path.gateway),
+            subnets=[str(subnet) for subnet in path.subnets],
+            ranges=[IpRange(first=str(span.first), last=str(span.last)) for span in ranges_in_effect],
+        )
 
 
 def _key(path: ReturnPath) -> object:

@@ -17,13 +17,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 from prometheus_client import Gauge
 
 from config.model import IPAddress, NodeName, PoolName, ServiceKey
+from metallb_py.status.steering import DirectReturnStatus
 from speaker.decide import shares as layer2_shares
 from speaker.decide.backlog import batch_size
 from speaker.decide.plan import NAMED_MAX, Plan, decide
@@ -250,17 +251,17 @@ class DirectReturn:
         for (ip, node), ratio in ratios.items():
             self._gauge.labels(key, str(ip), node).set(ratio)
 
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> DirectReturnStatus:
         """Return the shares of each IP, and why annotated Services have none, for /status."""
-        obstacles = {}
+        obstacles: dict[str, str] = {}
         without_return_route = set()
         for key, service_shares in self._by_service.items():
             without_return_route |= service_shares.without_return_route()
             if service_shares.obstacle:
                 obstacles[key] = service_shares.obstacle
-        return {
-            "obstacles": obstacles,
-            "no_return_route": sorted({(node, ip.version) for ip, node in without_return_route}),
-            "shares": {str(ip): shares.ratios for ip, shares in self.shares.items()},
-            "left_out": {str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},
-        }
+        return DirectReturnStatus(
+            obstacles=obstacles,
+            no_return_route=sorted({(node, ip.version) for ip, node in without_return_route}),
+            shares={str(ip): dict(shares.ratios.items()) for ip, shares in self.shares.items()},
+            left_out={str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},
+        )

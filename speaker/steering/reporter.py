@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from config.model import IPAddress, NodeName
 from config.text import join_limited
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
+from metallb_py.status.steering import RedirectsStatus, SteeringStatus
 from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
 from speaker.steering.avoidance.endpoints import PodRedirects, Redirects
@@ -130,22 +131,22 @@ class Reporter:
         self._forwarded_to = set(totals)
         self._metrics.connections.set(totals.total())
 
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> SteeringStatus:
         """Return the state for /status."""
-        return {
-            "problem": self._problem,
-            "untested": self.untested,
-            "presumed": self.presumed,
-            "avoided": self._avoided,
-            "steered": sorted(self._redirects.steered),
-            "skipped": self._redirects.skipped,
-            "redirected": {
-                "from": sorted(self._pod_redirects.client_services),
-                "to": {node: sorted(services) for node, services in self._pod_redirects.services.items()},
-                "skipped": self._pod_redirects.skipped,
-            },
-            "forwarded": {str(ip): owners for ip, owners in self._forwarded.items()},
-        }
+        return SteeringStatus(
+            problem=self._problem,
+            untested=self.untested,
+            presumed=self.presumed,
+            avoided=dict(self._avoided.items()),
+            steered=sorted(self._redirects.steered),
+            skipped=dict(self._redirects.skipped.items()),
+            redirected=RedirectsStatus(
+                clients=sorted(self._pod_redirects.client_services),
+                to={node: sorted(services) for node, services in self._pod_redirects.services.items()},
+                skipped=self._pod_redirects.skipped,
+            ),
+            forwarded={str(ip): dict(owners.items()) for ip, owners in self._forwarded.items()},
+        )
 
 
 def _describe_problems(forwarding_problem: str, avoidance_problem: str) -> str:

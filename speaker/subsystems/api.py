@@ -15,6 +15,7 @@ from metallb_py.kube.events import EventRecorder
 from metallb_py.kube.informer import Reflector
 from metallb_py.kube.resources import Resource
 from metallb_py.kube.store import Fingerprint, Store
+from metallb_py.status.daemon import WriteQueue
 from speaker.inputs import cache_transform, secret_cache
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import (
@@ -172,7 +173,7 @@ class ApiSubsystem:
         self.state.report(problems)
         self.l2_status.problems(problems, self.stores.configuration_object)
 
-    def pending_requests(self) -> Mapping[str, Any]:
+    def pending_requests(self) -> Mapping[str, WriteQueue]:
         """Return the writes that have not succeeded yet, for /status."""
         return {
             "l2_statuses": self.l2_status.pending(),

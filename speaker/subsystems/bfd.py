@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
 
 from config.model import PeerName
+from metallb_py.status.bgp import BfdStatus
 from speaker import optional
 from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.peers.neighbors import Peering
@@ -53,9 +53,6 @@ class BfdSubsystem:
         if self.watch is not None:
             await self.watch.leave()
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> BfdStatus:
         """Return the state for /status."""
-        if self.watch is not None:
-            return self.watch.report()
-        process = {"pid": None, "restarts": 0, "problem": ""}
-        return {**process, "down": {}, "waiting": [], "say": "status", "sessions": (), "refused": {}}
+        return BfdStatus() if self.watch is None else self.watch.report()

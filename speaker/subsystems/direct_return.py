@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from typing import Final
 
 from config.model import IPAddress, ServiceKey
+from metallb_py.status.steering import DirectReturnStatus
 from speaker import optional
 from speaker.admission.proxy_gate import ProxyGate
 from speaker.decide.shares import Shares
@@ -53,8 +54,6 @@ class DirectReturnSubsystem:
             self._part = optional.DirectReturn(context.plan, self._proxy_gate.ask, self._api.l2_status.warn, gauge)
         self._part.sync(self._api.observer.world, decided)
 
-    def status(self) -> Mapping[str, Any]:
+    def status(self) -> DirectReturnStatus:
         """Return the state for /status."""
-        if self._part is None:
-            return {"obstacles": {}, "no_return_route": [], "shares": {}, "left_out": {}}
-        return self._part.status()
+        return DirectReturnStatus() if self._part is None else self._part.status()

@@ -8,12 +8,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-import msgspec
-
 from config.model import IPAddress, NodeName, ServiceKey
 from metallb_py.kube import node_events, resources
 from metallb_py.kube.informer import Reflector
 from metallb_py.kube.store import Store
+from metallb_py.status.gossip import GossipStatus
+from metallb_py.status.health import SelfCheck
 from speaker import optional
 from speaker.decide.world import World
 from speaker.followers import Follower
@@ -303,14 +303,14 @@ class MembershipSubsystem(Follower):
         if self.memberlist is not None:
             await self.memberlist.stop()
 
-    def fast_failover_report(self) -> Mapping[str, Any] | None:
+    def fast_failover_report(self) -> SelfCheck | None:
         """Return the self-check of fast failover for /status; None if it does not run."""
         if self._failover is None:
             return None
-        return msgspec.structs.asdict(self._failover.report())
+        return self._failover.report()
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> GossipStatus:
         """Return the state of memberlist for /status."""
         if self.memberlist is None:
-            return {"hold": "", "members": None}
+            return GossipStatus()
         return self.memberlist.report()

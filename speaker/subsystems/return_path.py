@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any
 
 from config.gateway import LABEL
 from config.model import InterfaceName, IPAddress, ObjectRef, ServiceKey
+from metallb_py.status.host import ReturnPathsStatus
 from speaker import optional
 from speaker.followers import Follower
 from speaker.layer2.ownership import Ownership
@@ -96,8 +96,6 @@ class ReturnPathSubsystem(Follower):
         if self._part is not None or (not replaced and await self._may_have_old_rules()):
             await self._load().stop(replaced=replaced)
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> ReturnPathsStatus:
         """Return the state for /status."""
-        if self._part is None:
-            return {"paths": [], "problems": []}
-        return self._part.report()
+        return ReturnPathsStatus() if self._part is None else self._part.report()

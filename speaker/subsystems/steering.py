@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
 
 from config.model import ServiceKey
+from metallb_py.status.steering import SteeringStatus
 from speaker import optional
 from speaker.followers import Change, Follower
 from speaker.restart.departure import proxy_stops_too
@@ -92,7 +92,7 @@ class SteeringSubsystem:
         if self.steering is not None:
             await self.steering.stop(replaced=replaced)
 
-    def report(self) -> Mapping[str, Any] | None:
+    def report(self) -> SteeringStatus | None:
         """Return the state for /status; None if it is turned off."""
         return None if self._reporter is None else self._reporter.status()
 

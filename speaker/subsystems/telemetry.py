@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
+from config.bgp_sessions import LOST_SESSION
 from metallb_py.kube.access_review import AccessReviewer
+from metallb_py.status.speaker import SpeakerStatus
 from metallb_py.telemetry.server import Listeners
 from metallb_py.telemetry.staleness_metrics import StaleViews
 from speaker.bgp.sessions.bfd_metrics import PathMetrics
@@ -30,7 +31,7 @@ class TelemetrySubsystem:
         bgp: BgpSubsystem,
         bgp_readiness: BgpReadiness,
         reconciler: Reconciler,
-        status: Callable[[], Mapping[str, Any]],
+        status: Callable[[], SpeakerStatus],
     ) -> None:
         settings = context.settings
         registry = context.registry
@@ -51,10 +52,14 @@ class TelemetrySubsystem:
         readiness = Readiness(reconciler.plan_pending, bgp_readiness.pending, bgp_readiness.lost, time.monotonic)
         access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
 
-        async def whole_status() -> Mapping[str, Any]:
+        async def whole_status() -> SpeakerStatus:
             await layer2.asymmetric_routes.refresh()
             routing = await context.edges.kernel.survey()
-            return {**status(), "routing": routing, "not_ready": readiness.why_not()}
+            document = status()
+            document.routing = routing
+            document.not_ready = readiness.why_not()
+            document.stops_rollout = document.not_ready.startswith(LOST_SESSION)
+            return document
 
         self._server = context.edges.http_server(
             listeners,

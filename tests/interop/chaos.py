@@ -188,7 +188,7 @@ class Run:
 
     async def _pause(self) -> None:
         """Stop our BFD process for longer than the routers wait for it."""
-        pid = self._speaker.paths.report()["pid"]
+        pid = self._speaker.paths.report().pid
         with contextlib.suppress(ProcessLookupError):
             if pid is not None:
                 os.kill(pid, signal.SIGSTOP)

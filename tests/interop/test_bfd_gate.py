@@ -107,15 +107,15 @@ async def test_bfd_timeout_ends_bgp_but_a_bfd_crash_does_not(
         watch.want([watched(one, detect_multiplier=200) for one in NEIGHBORS])
         await us.until(patient, "the routers wait longer")
         came_up = {one.key: sessions[one.key].established for one in NEIGHBORS}
-        os.kill(watch.report()["pid"], signal.SIGKILL)
-        await us.until(lambda: watch.report()["restarts"] == 1 and len(up()) == 4, "BFD runs again")
+        os.kill(watch.report().pid, signal.SIGKILL)
+        await us.until(lambda: watch.report().restarts == 1 and len(up()) == 4, "BFD runs again")
         assert {one.key: sessions[one.key].established for one in NEIGHBORS} == came_up
         watch.want([watched(one) for one in NEIGHBORS])
         await us.until(whole, "the routers wait as before")
 
         # It is stopped: the routers give up, but nothing here keeps sessions down.
-        os.kill(watch.report()["pid"], signal.SIGSTOP)
-        await us.until(lambda: watch.report()["restarts"] == 2 and whole(), "BFD runs again, and BGP with it")
+        os.kill(watch.report().pid, signal.SIGSTOP)
+        await us.until(lambda: watch.report().restarts == 2 and whole(), "BFD runs again, and BGP with it")
         assert not us.supervisor.active.blocked
 
         # Packets no longer arrive, first of one hop, then of several.

@@ -67,7 +67,7 @@ async def dropping(made: Sessions, expected: set[str]) -> AsyncIterator[None]:
 async def test_shutdown_withdraws_every_route(made: Sessions, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("speaker.bgp.exabgp.supervisor.LEAVE_TIMEOUT_S", 30)  # For a busy machine.
     async with speaker(made, tmp_path / "run") as (us, bfd):
-        for child in (*us.children().values(), bfd.report()["pid"]):  # As systemd does.
+        for child in (*us.children().values(), bfd.report().pid):  # As systemd does.
             os.kill(child, signal.SIGTERM)
         await us.supervisor.leave(restarting=False)
         await us.until(lambda: made.missing() == made.named(), "no route is left", 30)
@@ -107,7 +107,7 @@ async def test_stalled_speaker_loses_no_route(made: Sessions, tmp_path: Path) ->
             time.sleep(2.5)  # noqa: ASYNC251 - This is the fault.
             await asyncio.sleep(0)
         await asyncio.sleep(BEYOND_BFD_S)
-        assert (us.supervisor.restarts, bfd.report()["restarts"]) == (0, 0)
+        assert (us.supervisor.restarts, bfd.report().restarts) == (0, 0)
 
 
 @long
@@ -122,7 +122,7 @@ async def test_stalled_speaker_loses_no_route(made: Sessions, tmp_path: Path) ->
 )
 async def test_failed_child_is_replaced(made: Sessions, tmp_path: Path, child: str, fault: int, dropped: list[str]) -> None:
     async with speaker(made, tmp_path / "run") as (us, bfd), dropping(made, made.named(*dropped)):
-        os.kill(us.children()["exabgp"] if child == "exabgp" else bfd.report()["pid"], fault)
-        await us.until(lambda: us.supervisor.restarts or bfd.report()["restarts"], "the restart")
+        os.kill(us.children()["exabgp"] if child == "exabgp" else bfd.report().pid, fault)
+        await us.until(lambda: us.supervisor.restarts or bfd.report().restarts, "the restart")
         await asyncio.sleep(BEYOND_BFD_S)
         await us.until(lambda: all_up(made), "all sessions and routes")

@@ -161,7 +161,7 @@ async def test_local_asn_override(matrix: Matrix, kind: Kind) -> None:
 @shows("dynamic peer ASN")
 async def test_dynamic_asn(matrix: Matrix, kind: Kind) -> None:
     await brings(matrix, kind, "external-four", "external-six", "same-as")
-    assert matrix.speaker.announcer.report()["peers"][name_of("external-four", kind)]["peer_asn"] == ROUTER_AS
+    assert matrix.speaker.announcer.report().peers[name_of("external-four", kind)].peer_asn == ROUTER_AS
 
 
 @titles(

@@ -105,10 +105,10 @@ async def test_the_gateway_serves_all_clients_and_breaks_no_flow(site, names, mo
     async with annotated(site, names) as paths:
         if names == ("pods-in-vlan", "rp_filter=1"):  # One flow fails with or without the gateway.
             await until_working(site, client_flows(IPS) - {Flow(REMOTE, FAR[0])})
-            await until(lambda: "set rp_filter=2" in str(paths.report()["problems"]), "the remedy")
+            await until(lambda: "set rp_filter=2" in str(paths.report().problems), "the remedy")
             site.shell("n1", "echo 2 > /proc/sys/net/ipv4/conf/eth1/rp_filter")
         await until_working(site, client_flows(IPS))
-        await until(lambda: not paths.report()["problems"], "no problem to be reported")
+        await until(lambda: not paths.report().problems, "no problem to be reported")
 
 
 @pytest.mark.parametrize("names", [(), ("pods-in-vlan",), ("tailscale",)], ids="+".join)
@@ -169,7 +169,7 @@ async def test_a_priority_that_the_user_has_chosen_decides_against_a_source_rule
 
 async def test_marks_that_the_user_has_chosen_stay_off_while_a_rule_collides(site):
     async with annotated(site, ["kubespan"], flags=["--return-path-mark-shift=0"]) as paths:
-        assert "routing rule 32500 (fwmark 0x40/0x60)" in paths.report()["problems"][0]["problem"]
+        assert "routing rule 32500 (fwmark 0x40/0x60)" in paths.report().problems[0].problem
         site.shell("n1", "both rule delete priority 32500")
         await until_working(site, client_flows(IPS))
         site.shell("n1", "both rule add priority 32500 fwmark 0x40/0x60 table 180")

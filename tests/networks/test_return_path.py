@@ -92,7 +92,7 @@ async def test_removing_the_annotations_one_by_one_restores_the_node(numbered):
         del annotations["eth1"]
         await until(lambda: node_state()[0] == before[0], "the rules to go")
         assert node_state() == before
-        assert paths.report()["problems"] == []
+        assert paths.report().problems == []
 
 
 @with_and_without_address
@@ -146,22 +146,22 @@ async def test_a_silent_gateway_is_reported_once_and_leaves_the_traffic_as_it_is
     dmz.build(numbered=True)
     ip(NODE, "route add 192.0.2.0/24 via 198.51.100.1")
     async with speaker({"eth1": "198.51.100.2"}) as paths:
-        await until(lambda: paths.report()["problems"], "the report")
+        await until(lambda: paths.report().problems, "the report")
         await all_connect(IPS[0])
         ip(SWITCH, "address add 198.51.100.2/24 dev port1")
-        await until(lambda: not paths.report()["problems"], "the gateway to answer")
+        await until(lambda: not paths.report().problems, "the gateway to answer")
         assert paths.warnings == [("eth1", 'node "a" does not reply through 198.51.100.2: the gateway does not answer on eth1')]
 
 
 async def test_a_rejected_gateway_affects_only_its_own_vlan():
     dmz.build(numbered=True)
     async with speaker(annotations := BOTH | {"eth1": "198.51.100.255/24"}) as paths:
-        (problem,) = await until(lambda: paths.report()["problems"], "the report")
-        assert (problem["advertisement"], problem["problem"]) == ("eth1", "Nexthop has invalid gateway")
+        (problem,) = await until(lambda: paths.report().problems, "the report")
+        assert (problem.advertisement, problem.problem) == ("eth1", "Nexthop has invalid gateway")
         await all_connect(*IPS[2:])
         annotations.update(BOTH)
         await all_connect()
-        await until(lambda: not paths.report()["problems"], "the problem to clear")
+        await until(lambda: not paths.report().problems, "the problem to clear")
 
 
 async def test_without_the_annotation_a_vlan_is_reported_unless_the_user_routes_its_replies():
@@ -170,7 +170,7 @@ async def test_without_the_annotation_a_vlan_is_reported_unless_the_user_routes_
     async with speaker({}, interfaces="") as paths:
 
         async def reports(expected):
-            return {(one["first"], one["leaves_by"]) for one in await paths.asymmetric()} == expected
+            return {(one.first, one.leaves_by) for one in await paths.asymmetric()} == expected
 
         await until(lambda: reports({(one, "eth0") for one in IPS}), "both VLANs")
         ip(NODE, "route add default via 198.51.100.1 table 20; route add default via fe80::1 dev eth1 table 20")

@@ -33,6 +33,7 @@ from speaker.edges import linux_edges
 from speaker.run import Speaker
 from speaker.settings import read
 from tests.support.builders_speaker import a_link
+from tests.support.status_documents import as_document
 from tests.support.wires import Lines, Wires
 
 OWN = "metallb-system"
@@ -103,7 +104,7 @@ class Controller(Daemon):
     def status(self) -> Any:
         planner = self.reconciler.planner
         writes = [status_patch(write, "now") for key in planner.services if (write := planner.pending(key)) is not None]
-        return self.reconciler.status(), writes
+        return as_document(self.reconciler.status()), writes
 
 
 def reflectors_of(part: Any) -> Iterator[Reflector[Any]]:
@@ -154,4 +155,4 @@ class Node(Daemon):
         return self.speaker.context.failures
 
     def status(self) -> Any:
-        return self.speaker.report()
+        return as_document(self.speaker.report())

@@ -208,7 +208,7 @@ async def test_hostile_text_affects_only_its_own_object(
             daemon.tell(place.kind, document)
             daemon.settle()
         assert standing(daemon) == before, told
-        assert not daemon.failures.report()["failing"], f"{told}: {daemon.failures.report()}"
+        assert not daemon.failures.report().failing, f"{told}: {daemon.failures.report()}"
         assert calls[0] <= CALLS_MAX.get(place.kind, CALLS_OF_OTHERS_MAX), f"{told}: {calls[0]} calls"
         status = json.dumps(daemon.status(), ensure_ascii=False, default=str)
         assert status.isprintable(), f"{told}: {status!a}"

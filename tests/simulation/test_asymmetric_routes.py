@@ -7,6 +7,7 @@ from lbctl.facts.daemons import UNREADY_TIMEOUT_S
 from tests.support.simulated_cluster import netfilter
 from tests.support.simulated_cluster.scripts.controls import Controls, run, speaker_on
 from tests.support.simulated_cluster.story import Ip, Layout
+from tests.support.status_documents import as_document
 
 IP = Ip(host=70, mode="layer2-second", policy="Local", workloads=("mail",))
 LAYOUT = Layout(nodes=1, recommended=False, web_on=(), ips=(IP,), second_network=("n1",))
@@ -17,7 +18,7 @@ async def asymmetric_routes(controls: Controls):
     speaker = speaker_on(controls.node("n1"))
     async with asyncio.timeout(UNREADY_TIMEOUT_S):
         await speaker.layer2.asymmetric_routes.refresh()
-    return speaker.report()["return_paths"]["asymmetric"]
+    return as_document(speaker.report().return_paths.asymmetric)
 
 
 def test_the_first_request_has_the_result_of_a_short_search():

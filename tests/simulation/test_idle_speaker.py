@@ -8,6 +8,7 @@ import pytest
 from speaker import optional
 from tests.support.simulated_cluster.scripts.controls import Controls, run, speaker_on
 from tests.support.simulated_cluster.story import Ip, Layout
+from tests.support.status_documents import as_document
 from tests.support.virtual_time import Gate
 
 IDLE_S = 60
@@ -55,10 +56,10 @@ def test_a_part_that_is_not_loaded_has_the_status_of_an_unused_one():
     async def script(controls: Controls):
         await come_to_rest(controls)
         speaker = speaker_on(controls.node("n1"))
-        status = speaker.report()
-        assert status["bfd"] == speaker.bgp.bfd._new_watch().report()
-        assert status["direct_server_return"] == optional.DirectReturn(None, None, None, None).status()
-        assert status["return_paths"] == {**speaker.layer2.return_paths._load().report(), "asymmetric": []}
+        status = as_document(speaker.report())
+        assert status["bfd"] == as_document(speaker.bgp.bfd._new_watch().report())
+        assert status["direct_server_return"] == as_document(optional.DirectReturn(None, None, None, None).status())
+        assert status["return_paths"] == as_document(speaker.layer2.return_paths._load().report())
 
     run(layout(), script)
 

@@ -273,11 +273,11 @@ def test_failed_rule_updates_keep_the_old_rules_until_a_retry_succeeds():
         connections.close(node)
         await asyncio.sleep(10)
         assert node in nodes_with_rules(controls)
-        assert "cannot update the rules: cannot run nft" in steering.report()["problem"]
+        assert "cannot update the rules: cannot run nft" in steering.report().problem
         node.quirks.nft_fails = False
         await asyncio.sleep(11)
         assert not nodes_with_rules(controls)
-        assert not steering.report()["problem"]
+        assert not steering.report().problem
         assert not connections.reset
 
     simulate(script)

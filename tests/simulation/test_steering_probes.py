@@ -37,7 +37,7 @@ class Observer:
 
     def problems(self):
         reports = {node.name: speaker.steering.report() for node, speaker in self._controls.speakers().items()}
-        return {name: report["problem"] for name, report in reports.items() if report["problem"]}
+        return {name: report.problem for name, report in reports.items() if report.problem}
 
     def warnings(self):
         return self._controls.lines("traffic_steering_unavailable")
@@ -164,14 +164,14 @@ def test_with_probes_turned_off_none_is_sent_and_the_speakers_steer_without_proo
         assert not observer.filter.sent
         assert not observer.problems()
         assert observer.serving("n1") == ALL
-        assert "turned off" in speaker_on(controls.node("n1")).steering.report()["untested"]
+        assert "turned off" in speaker_on(controls.node("n1")).steering.report().untested
 
     simulate(script, networks=1, flags=["--disable-steering-probes"])
 
 
 def test_a_node_does_not_steer_while_a_proxy_takes_packets_before_nftables():
     async def script(controls, observer):
-        assert not any(speaker.steering.report()["presumed"] for speaker in controls.speakers().values())
+        assert not any(speaker.steering.report().presumed for speaker in controls.speakers().values())
         controls.node("n2").quirks.takes_in_tc = True
         await asyncio.sleep(15)
         assert observer.problems() == {"n2": BYPASSED}

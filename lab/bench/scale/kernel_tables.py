@@ -24,6 +24,7 @@ from lab.bench.support.table import Report
 from lab.clients.kubectl import custom_resource
 from lab.network.setns import inside
 from metallb_py.kernel.host import LINUX
+from metallb_py.status.host import AsymmetricRange
 from metallb_py.telemetry.log import get_logger
 from speaker import settings
 from speaker.decide.world import Cluster, Node, World
@@ -74,7 +75,7 @@ async def _routes(count: int, *, burst: bool) -> str:
     def world() -> World:
         return World(me, cluster, links=watch.links)
 
-    async def find_asymmetric_routes() -> list[dict[str, object]]:
+    async def find_asymmetric_routes() -> list[AsymmetricRange]:
         await paths.settled.wait()
         return await asymmetry.find(world(), LINUX)
 
@@ -84,7 +85,7 @@ async def _routes(count: int, *, burst: bool) -> str:
     result = await _measure(
         commands if burst else "", lambda: time.monotonic() >= ends_at, watch.run(), paths.run(watch.changed)
     )
-    assert paths.report()["paths"]
+    assert paths.report().paths
     assert await asymmetric
     await paths.stop(replaced=False)
     return result

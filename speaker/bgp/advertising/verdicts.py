@@ -22,6 +22,7 @@ class PeerVerdict(msgspec.Struct, frozen=True):
     prefixes: tuple[Prefix, ...]
     reason: Reason
     detail: str
+    filter_reasons: tuple[Reason, ...] = ()
 
 
 def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[PeerVerdict, ...]:
@@ -78,11 +79,11 @@ def _verdict_on_offers(decision: BgpDecision, peering: Peering) -> PeerVerdict:
         filtered[prefix] = reason  # A prefix with several offers keeps the reason of the last.
 
     omissions = [f"{prefix} is not advertised: {why.sentence}" for prefix, why in filtered.items()]
+    filter_reasons = tuple(dict.fromkeys(filtered.values()))
     if not advertised:
         # A verdict has one reason, so take that of the first prefix. The detail lists all.
-        first_reason = next(iter(filtered.values()))
-        return PeerVerdict(peering.peer, (), first_reason, "; ".join(omissions))
+        return PeerVerdict(peering.peer, (), filter_reasons[0], "; ".join(omissions), filter_reasons)
     details = [format_prefixes(advertised), *omissions]
     if decision.withdrawal_delayed:
         details.append(decision.detail)
-    return PeerVerdict(peering.peer, advertised, Reason.BGP_ANNOUNCED, "; ".join(details))
+    return PeerVerdict(peering.peer, advertised, Reason.BGP_ANNOUNCED, "; ".join(details), filter_reasons)

@@ -12,14 +12,13 @@ watches. The notifications of the BFD process drive two separate jobs:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import chain
-from typing import Any, Final, NamedTuple, Protocol
-
-import msgspec
+from typing import Final, NamedTuple, Protocol
 
 from config.model import PeerName
 from metallb_py.kernel.timer import Timer
+from metallb_py.status.bgp import BfdStatus
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.bfd.child import BfdProcess
 from speaker.bfd.hub import MULTIHOP_PORT, SINGLE_HOP_PORT
@@ -198,13 +197,14 @@ class PathWatch:
             self._due_probes.put_nowait((name, neighbor))
         self._apply_gate()
 
-    def report(self) -> Mapping[str, Any]:
+    def report(self) -> BfdStatus:
         """Return the sessions for /status, and the number of discarded packets by reason."""
-        return {
-            "pid": self._process.pid,
-            "restarts": self._process.restarts,
-            "problem": self._process.problem,
-            "down": self._down_causes,
-            "waiting": sorted(str(key.peer) for key in self._blocked),
-            **msgspec.to_builtins(self.status),
-        }
+        return BfdStatus(
+            pid=self._process.pid,
+            restarts=self._process.restarts,
+            problem=self._process.problem,
+            down=dict(self._down_causes.items()),
+            waiting=sorted(str(key.peer) for key in self._blocked),
+            sessions=self.status.sessions,
+            refused=self.status.refused,
+        )

@@ -15,6 +15,7 @@ from metallb_py.kernel.netlink import gateways
 from metallb_py.kernel.netlink.model import Action
 from metallb_py.kernel.packets.ip import FOREIGN
 from metallb_py.kernel.timer import wait_until
+from metallb_py.status.host import AsymmetricRange
 from speaker.decide.world import Link, World
 from speaker.layer2 import vlans
 
@@ -31,7 +32,7 @@ class AsymmetricRoutes:
     """
 
     def __init__(self, world: Callable[[], World], host: HostKernel) -> None:
-        self.latest: list[dict[str, object]] = []
+        self.latest: list[AsymmetricRange] = []
         self._world = world
         self._host = host
         self._searched_inputs: tuple[object, ...] = ()
@@ -65,12 +66,12 @@ class AsymmetricRoutes:
             self._searched_at = now()
 
 
-async def find(world: World, host: HostKernel) -> list[dict[str, object]]:
+async def find(world: World, host: HostKernel) -> list[AsymmetricRange]:
     """Describe, for /status, the L2Advertisements without a gateway whose replies leave by another interface.
 
     It needs no capability, and sends nothing.
     """
-    asymmetric: list[dict[str, object]] = []
+    asymmetric: list[AsymmetricRange] = []
     advertisements = vlans.own_advertisements(world)
     for version, client in FOREIGN.items():
         route_to_client = await host.routing.look_up(client)
@@ -92,7 +93,14 @@ async def find(world: World, host: HostKernel) -> list[dict[str, object]]:
                 if not has_user_route[links]:
                     interface_names = dict(host.interfaces())
                     leaves_by = interface_names.get(outgoing_index, "")
-                    asymmetric.append(vlans.describe(advertisement, span, interface=links[0].name, leaves_by=leaves_by))
+                    entry = AsymmetricRange(
+                        advertisement=advertisement.name,
+                        first=str(span.first),
+                        last=str(span.last),
+                        interface=links[0].name,
+                        leaves_by=leaves_by,
+                    )
+                    asymmetric.append(entry)
     return asymmetric
 
 

@@ -11,6 +11,7 @@ from typing import Final
 from config.model import IPAddress
 from config.networks import Network
 from metallb_py.kernel.sysctl import ReadSysctl
+from metallb_py.status.host import InterfaceStatus
 from speaker.decide.world import Link
 
 IPV4_SETTINGS: Final = Path("/proc/sys/net/ipv4/conf")
@@ -69,17 +70,17 @@ def _is_on(value: int | None) -> bool | None:
     return None if value is None else value != 0
 
 
-def report(links: Iterable[Link], read: ReadSysctl) -> Mapping[str, object]:
+def report(links: Iterable[Link], read: ReadSysctl) -> Mapping[str, InterfaceStatus]:
     """Describe the interfaces for /status, from which lbctl tells why traffic is dropped."""
     return {
-        link.name: {
-            "mac": link.mac.hex(":"),
-            "carrier": link.carrier,
-            "rp_filter": rp_filter(link.name, read),
-            "forwarding": forwarding(link.name, read),
-            "default_routes": sorted({one.version for one in link.gateways}),
-            "subnets": list(map(str, link.subnets)),
-            "routed_elsewhere": list(map(str, link.routed_elsewhere)),
-        }
+        link.name: InterfaceStatus(
+            mac=link.mac.hex(":"),
+            carrier=link.carrier,
+            rp_filter=rp_filter(link.name, read),
+            forwarding=forwarding(link.name, read),
+            default_routes=sorted({one.version for one in link.gateways}),
+            subnets=list(map(str, link.subnets)),
+            routed_elsewhere=list(map(str, link.routed_elsewhere)),
+        )
         for link in links
     }

@@ -37,5 +37,5 @@ async def test_a_running_speaker_follows_its_first_gateway(cluster):
         await return_paths._settled.wait()
         assert return_paths._part is None
         await cluster.add(L2_ADVERTISEMENTS, "vlan", {"annotations": {GATEWAY: "192.0.2.1"}})
-        (problem,) = await until(lambda: return_paths.report()["problems"], "the report")
-        assert "no usable interface" in problem["problem"]  # All of them are excluded.
+        (problem,) = await until(lambda: return_paths.report().problems, "the report")
+        assert "no usable interface" in problem.problem  # All of them are excluded.

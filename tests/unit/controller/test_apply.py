@@ -22,6 +22,7 @@ from metallb_py.kube.store import generation_fingerprint
 from tests.support.builders import addresses
 from tests.support.controller.cluster import a_cluster, annotation, ips
 from tests.support.controller.reconcilers import by_hand, put, with_pool
+from tests.support.status_documents import as_document
 from tests.unit.metallb_py.kube.responder import Line, Request, connected, responding
 
 DEFAULT = PoolName("default")
@@ -139,12 +140,12 @@ class TestConflicts:
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == ""
             assert "status_write_failed" in heard.lines
-            assert reconciler.status()["pending_writes"]["default/web"]["state"] == "waiting to retry"
+            assert reconciler.status().pending_writes["default/web"].state == "waiting to retry"
             put(stores, changed)
             reconciler.reconcile()
             await reconciler.writer.idle()
             assert ips(await cluster.get()) == "192.168.20.22"
-            assert reconciler.status()["pending_writes"] == {}
+            assert reconciler.status().pending_writes == {}
 
     async def test_write_uses_the_newest_cached_version(self, tmp_path: Path) -> None:
         async with a_cluster(tmp_path) as cluster, by_hand(cluster.client) as (reconciler, stores, _):
@@ -178,7 +179,7 @@ class TestConflicts:
             await cluster.client.delete(SERVICES, "web", namespace="default")
             reconciler.reconcile()
             await reconciler.writer.idle()
-            assert reconciler.status()["pending_writes"] == {}
+            assert reconciler.status().pending_writes == {}
             assert heard.events == []
             stores.services.delete(service.key)
             reconciler.reconcile()
@@ -319,7 +320,7 @@ class TestFailures:
                 put(stores, self.service())
                 reconciler.reconcile()
                 await until(server_has_a_request(server))
-                assert reconciler.writer.pending() == {"default/web": {"state": "writing"}}
+                assert as_document(reconciler.writer.pending()) == {"default/web": {"state": "writing"}}
                 leads = False
                 reconciler.reconcile()
                 assert reconciler.next_write(ServiceKey("default/web")) is None
@@ -387,7 +388,7 @@ class TestFailures:
             reconciler.reconcile()
             await reconciler.writer.idle()
             assert asked == 10
-            assert reconciler.status()["pending_writes"]["default/web"]["failures"] == 1
-            assert reconciler.status()["failed_writes"]["service"] == 1
+            assert reconciler.status().pending_writes["default/web"].failures == 1
+            assert reconciler.status().failed_writes["service"] == 1
             assert (reconciler.gauges().pending_writes, reconciler.gauges().failures["service"]) == (1, 1)
             assert heard.lines.count("status_write_failed") == 1

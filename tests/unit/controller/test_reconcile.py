@@ -18,6 +18,7 @@ from tests.support.builders import a_pool_document
 from tests.support.controller.cluster import a_cluster, ips
 from tests.support.controller.planners import UnreadableLabels
 from tests.support.controller.reconcilers import by_hand, put, with_pool
+from tests.support.status_documents import as_document
 
 
 @pytest.mark.parity("Kubernetes glue > no service is handled before the first lists")
@@ -26,7 +27,7 @@ async def test_no_decisions_before_caches_sync(tmp_path: Path) -> None:
         put(stores, await cluster.service())
         stores.l2_advertisements.synced = False
         reconciler.reconcile()
-        assert reconciler.status()["world"] == {
+        assert as_document(reconciler.status().world) == {
             "ready": False,
             "leads": True,
             "waiting_for": ["L2Advertisement"],
@@ -38,7 +39,7 @@ async def test_no_decisions_before_caches_sync(tmp_path: Path) -> None:
         await with_pool(cluster, stores)
         stores.l2_advertisements.synced = True
         reconciler.reconcile()
-        assert reconciler.status()["plan"]["services"]["default/web"]["addresses"] == ["192.168.20.20"]
+        assert reconciler.status().plan.services["default/web"].addresses == ["192.168.20.20"]
 
 
 def test_all_kinds_are_waited_for() -> None:
@@ -128,7 +129,7 @@ async def test_a_service_that_waits_for_another_one_is_shown_as_pending(tmp_path
         put(stores, await cluster.get("a"))
         put(stores, await cluster.service("b", loadBalancerIP="192.168.20.20"))
         reconciler.reconcile()
-        assert reconciler.status()["pending_writes"]["default/b"] == {"state": "waiting for another Service"}
+        assert as_document(reconciler.status().pending_writes["default/b"]) == {"state": "waiting for another Service"}
         await reconciler.writer.idle()
         assert (ips(await cluster.get("a")), ips(await cluster.get("b"))) == ("192.168.20.22", "192.168.20.20")
 
@@ -165,7 +166,7 @@ async def test_unreadable_namespace_keeps_its_quota_and_is_isolated(tmp_path: Pa
         reconciler.reconcile()
         assert reconciler.planner.quotas == {"a": 3, "b": 4}
         assert heard.lines.count("object_failed") == 1
-        assert [one["object"] for one in reconciler.status()["failures"]["objects"]] == ["Namespace a"]
+        assert [one["object"] for one in as_document(reconciler.status().failures.objects)] == ["Namespace a"]
 
 
 async def test_decision_failure_is_logged_and_isolated(tmp_path: Path) -> None:
@@ -179,7 +180,7 @@ async def test_decision_failure_is_logged_and_isolated(tmp_path: Path) -> None:
             assert seen is not None
             stores.services.put(replace(seen, labels=UnreadableLabels() if name == "bad" else {"a": "b"}), id)
         reconciler.reconcile()
-        plan = reconciler.status()["plan"]["services"]
+        plan = as_document(reconciler.status().plan.services)
         assert (plan["default/bad"]["reason"], plan["default/good"]["reason"]) == ("FAILED", "ASSIGNED")
         assert heard.lines.count("object_failed") == 1
         assert ("bad", "DecisionFailed") in heard.events

@@ -17,6 +17,7 @@ from speaker.health import status as health_status
 from tests.support import builders
 from tests.support.controller.planners import Site
 from tests.support.lbctl.clusters import a_cluster, a_pod, a_pool, a_service, an_advertisement, an_object, announced, endpoints
+from tests.support.status_documents import as_document
 
 BY_BGP = (a_pool(), an_advertisement("bgp", "BGPAdvertisement"), a_service(), endpoints())
 
@@ -28,7 +29,7 @@ def a_peer(name: str = "tor", **spec: Any) -> dict[str, Any]:
 
 
 def speaker_status(node: str, **site: Any) -> dict[str, Any]:
-    known = node_facts_status.write(NodeFacts(node=node, namespace=""))
+    known = as_document(node_facts_status.write(NodeFacts(node=node, namespace="")))
     return {"component": "speaker", "node": node, "bgp": {"site": {**known, **site}}}
 
 
@@ -116,7 +117,7 @@ def test_status_shows_password_validity_only() -> None:
     site = NodeFacts(
         node="n1", namespace="", secrets={"good": b"secret", "long": b"secret" * 20, "bytes": b"\xff", "empty": b""}
     )
-    shown = node_facts_status.write(site)
+    shown = as_document(node_facts_status.write(site))
     assert shown["secrets"] == {"bytes": False, "empty": False, "good": True, "long": False}
 
 
@@ -175,7 +176,7 @@ def test_an_ip_of_a_manual_pool_is_predicted_to_return_unless_the_request_change
     site.pools(public="192.0.2.10-192.0.2.20")
     site.put(builders.a_service(holds="192.0.2.15", wants_pool=wants_pool))
     site.pools()
-    plan = {"previous_addresses": status_view.previous(site.planner.retention, site.now)}
+    plan = {"previous_addresses": as_document(status_view.previous(site.planner.retention, site.now))}
     service = a_service("web", "", annotations={"metallb.io/address-pool": wants_pool or ""})
     facts = a_cluster(service, statuses=({"component": "controller", "plan": plan},))
     files = [a_pool(autoAssign=False), a_pool("private", "198.51.100.0/28")]

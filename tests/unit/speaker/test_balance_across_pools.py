@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections import Counter
 from collections.abc import Mapping
 from ipaddress import IPv4Address
@@ -25,6 +24,7 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.report import HealthReport, cluster_health, decode, encode
 from speaker.settings import MemberlistSettings
 from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement
+from tests.support.status_documents import as_document
 from tests.support.wires import Lines
 
 NODES = tuple(map(NodeName, "abc"))
@@ -65,7 +65,7 @@ def test_nothing_moves_while_a_peer_stands_in_for_a_speaker_of_either_kind() -> 
 def test_last_upgrade_replans_all_services() -> None:
     after = world_of(dict.fromkeys(NODES, NEW)).cluster
     assert affected.compare(world_of({**dict.fromkeys(NODES, NEW), NODES[2]: RELEASED}).cluster, after, NODES[0]).everything
-    assert status.read(json.loads(json.dumps({"health": status.write(after.health)}))) == after.health
+    assert status.read(as_document({"health": status.write(after.health)})) == after.health
 
 
 async def test_speakers_with_wan_timing_know_each_other_by_their_rules() -> None:

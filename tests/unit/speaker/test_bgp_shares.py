@@ -148,7 +148,7 @@ def test_obstacle_turns_it_off_with_one_event(snapshot, reason):
     direct = synced(snapshot, lambda *event: events.append(event))
     direct.sync(replace(snapshot))
     assert not direct.shares
-    assert reason in direct.status()["obstacles"]["default/web"]
+    assert reason in direct.status().obstacles["default/web"]
     assert [reason in text for _, _, text in events] == [True]
 
 
@@ -161,7 +161,7 @@ def test_pool_that_layer_2_announces_too_is_left_to_layer_2():
 def test_bgp_service_in_a_layer_2_pool_is_told_why_it_has_no_shares():
     for_others = an_advertisement(services=(labelled(mode="layer2"),))
     snapshot = world(config=replace(CONFIG, l2_advertisements=(for_others,)))
-    assert "pool that has no L2Advertisement" in synced(snapshot).status()["obstacles"]["default/web"]
+    assert "pool that has no L2Advertisement" in synced(snapshot).status().obstacles["default/web"]
 
 
 def test_node_outside_an_l2_advertisement_still_knows_the_shares():

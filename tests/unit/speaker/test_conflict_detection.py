@@ -71,9 +71,9 @@ async def test_conflict_is_reported_to_user_and_controller(patient: Harness) -> 
     wire.deliver(claim_from(OTHER_MAC))
     await until(lambda: patient.told[ip_conflicts.TAKEN_ADDRESSES], "what is told")
     await stage.settled()
-    decision = stage.reconciler.report()["plan"]["services"][WEB]
-    assert (decision["reason"], decision["announcing"], stage.sent_frames()) == ("ADDRESS_TAKEN", False, [])
-    assert "02:00:00:00:00:aa has 192.0.2.10" in decision["detail"]
+    decision = stage.reconciler.report().plan.services[WEB]
+    assert (decision.reason, decision.announcing, stage.sent_frames()) == ("ADDRESS_TAKEN", False, [])
+    assert "02:00:00:00:00:aa has 192.0.2.10" in decision.detail
     due = stage.recorder.correlator.take()
     assert due is not None
     assert due.occurrence.reason == "AddressTaken"
@@ -87,7 +87,7 @@ async def test_speaker_replies_are_no_conflict(patient: Harness) -> None:
     wire.deliver(claim_from(MAC))
     await until(lambda: not wire._incoming, "both read")
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["services"][WEB]["reason"] == "ASKING_FIRST"
+    assert stage.reconciler.report().plan.services[WEB].reason == "ASKING_FIRST"
     assert patient.told == {ip_conflicts.TAKEN_ADDRESSES: None}
 
 

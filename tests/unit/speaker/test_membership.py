@@ -26,6 +26,7 @@ from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
 from tests.support.builders_speaker import nodes
 from tests.support.ports import free_port
+from tests.support.status_documents import as_document
 from tests.support.wires import Lines
 
 
@@ -89,7 +90,7 @@ async def test_binds_only_after_cache_sync() -> None:
         task = group.create_task(one.member.run(one.complete), name="gossip")
         await asyncio.sleep(0)
         assert one.member.speakers.join_wait == "memberlist has not started yet"
-        assert one.member.report() == {
+        assert as_document(one.member.report()) == {
             "hold": "memberlist has not started yet",
             "address": "127.0.0.1",
             "lost_address": "",
@@ -119,7 +120,7 @@ async def test_two_speakers_meet_and_may_announce() -> None:
         assert a.dirty.is_set()
         assert a.log.facts("announcing_allowed")[0]["cause"] == "joined"
         assert [facts["node"] for facts in a.log.facts("member_joined")] == ["b"]
-        report = a.member.report()
+        report = as_document(a.member.report())
         assert [one["name"] for one in report["members"]] == ["a", "b"]  # type: ignore[attr-defined]  # JSON-like.
         assert [one["profile"] for one in report["members"]] == ["subsecond"] * 2  # type: ignore[attr-defined]  # JSON-like.
         await until(lambda: not a.member.patient, "the membership has settled")
@@ -156,9 +157,9 @@ async def test_key_mismatch_is_distinguished_from_death() -> None:
         assert node == "b"
         assert "the speaker on node b shares no memberlist key with the others" in sentence
         assert "mount the same Secret in all speakers" in sentence
-        assert a.member.report()["other_key"] == {"b": sentence}
+        assert a.member.report().other_key == {"b": sentence}
         a.list_pods(c=c)
-        await until(lambda: a.member.report()["other_key"] == {}, "a Pod that is gone is not complained about")
+        await until(lambda: a.member.report().other_key == {}, "a Pod that is gone is not complained about")
         await until(lambda: "join_unanswered" in a.log.events(), "one that is dead is said not to answer")
         assert [facts["seed"] for facts in a.log.facts("join_unanswered")] == ["127.0.0.3"]
 
@@ -173,7 +174,7 @@ async def test_both_sides_report_key_mismatch() -> None:
         await until(lambda: a.apart and b.apart, "both sides say so")
         assert {node for node, _ in (*a.apart, *b.apart, *c.apart)} == {"a"}
         assert c.apart == []
-        await until(lambda: list(c.member.report()["other_key"]) == ["a"], "it shows it, too")  # type: ignore[call-overload]  # JSON-like.
+        await until(lambda: list(c.member.report().other_key) == ["a"], "it shows it, too")  # type: ignore[call-overload]  # JSON-like.
 
 
 async def test_memberlist_restart_keeps_members() -> None:
@@ -248,10 +249,10 @@ async def test_bind_failure_is_reported_and_retried() -> None:
             assert one.log.facts("gossip_cannot_bind")[0]["address"] == f"127.0.0.1:{port}"
             message = f"memberlist cannot bind 127.0.0.1:{port}: Address already in use"
             assert one.member.speakers.join_wait == message
-            assert one.member.report()["bind_error"] == {"errno": "EADDRINUSE", "message": message}
+            assert as_document(one.member.report().bind_error) == {"errno": "EADDRINUSE", "message": message}
             squatter.close()
             await until(lambda: "gossip_started" in one.log.events(), "a second attempt")
-            assert one.member.report()["bind_error"] is None
+            assert one.member.report().bind_error is None
             task.cancel()
 
 
@@ -262,7 +263,7 @@ async def test_lost_address_defers_until_rejoin() -> None:
     b.list_pods(a=a)
 
     def address_of_a() -> str | None:
-        return next((one["address"] for one in b.member.report()["members"] if one["name"] == "a"), None)
+        return next((one["address"] for one in as_document(b.member.report().members) if one["name"] == "a"), None)
 
     async with running(a, b):
         await until(lambda: address_of_a() and not a.member.speakers.join_wait, "a cluster")
@@ -290,7 +291,7 @@ async def test_lost_address_defers_only_with_other_speakers() -> None:
     a.member.set_address(OwnAddress(ip_address("192.0.2.1"), "gone"))
     a.list_pods()
     async with running(a):
-        await until(lambda: a.member.report()["bind_error"] and not a.member.speakers.join_wait, "announcements")
+        await until(lambda: a.member.report().bind_error and not a.member.speakers.join_wait, "announcements")
         a.list_pods(b=Node("b", 2, 0))
         await until(lambda: a.member.speakers.unreached == {"b"}, "deference")
 
@@ -306,7 +307,7 @@ async def test_foreign_member_forces_balanced_profile() -> None:
     a.list_pods(go=Node("go", 2, port))
     async with running(a):
         await foreign.start()
-        await until(lambda: a.member.report()["profile"] == "balanced", "it slows down")
+        await until(lambda: a.member.report().profile == "balanced", "it slows down")
         assert a.log.facts("gossip_profile_changed")[-1] == {
             "profile": "balanced",
             "configured": "subsecond",
@@ -314,7 +315,7 @@ async def test_foreign_member_forces_balanced_profile() -> None:
         }
         await foreign.leave(timeout_s=2.0)
         await foreign.stop()
-        await until(lambda: a.member.report()["profile"] == "subsecond", "it is fast again")
+        await until(lambda: a.member.report().profile == "subsecond", "it is fast again")
 
 
 async def test_isolation_is_logged_and_shown() -> None:
@@ -341,7 +342,7 @@ async def test_timing_overrides_win_and_are_logged() -> None:
         log=log,
     )
     assert log.facts("gossip_profile_overridden") == [{"by": "--ml-wan-config", "profile": "ring"}]
-    assert member.report()["profile_configured"] == ""
+    assert member.report().profile_configured == ""
 
 
 def test_timings_follow_profile_presets_and_overrides() -> None:
@@ -370,13 +371,13 @@ async def test_isolated_speaker_retries_node_read() -> None:
         one.member._on_event(effects.Isolated(2, 3))
         assert one.member.speakers.isolation.startswith("2 of 3 speakers were lost at once")
         await until(lambda: one.member.speakers.isolation.endswith("(last error: connection refused)"), "the error")
-        assert one.member.report()["isolated"] is True
-        assert one.member.report()["takeovers_held"] == one.member.speakers.isolation
+        assert one.member.report().isolated is True
+        assert one.member.report().takeovers_held == one.member.speakers.isolation
         one.api_error, one.dirty = "", asyncio.Event()
         await until(lambda: not one.member.speakers.isolation, "the leave to take over")
         assert one.log.events().count("takeovers_held") == one.log.events().count("takeovers_allowed") == 1
         one.member._on_event(effects.IsolationEnded())
-        assert one.member.report()["isolated"] is False
+        assert one.member.report().isolated is False
         assert one.reads == 2
 
 

@@ -14,6 +14,7 @@ from speaker.bgp.model import NeighborKey
 from speaker.bgp.sessions.bfd_metrics import PathMetrics
 from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.processes.child import Spawner
+from tests.support.status_documents import as_document
 from tests.support.wires import Lines
 from tests.unit.speaker.bfd_path import BFD, KEY, PATH, PEERING, goes
 
@@ -81,7 +82,7 @@ async def test_report_lists_blocked_peers_and_discarded_packets() -> None:
     stage = Stage()
     stage.watch._on_notification(goes("down", "up"))
     stage.watch._on_notification(STATUS)
-    report = stage.watch.report()
+    report = as_document(stage.watch.report())
     assert (report["waiting"], report["refused"], report["sessions"][0]["peer_state"]) == (["192.0.2.1"], {"ttl": 3}, "up")
 
 
@@ -124,10 +125,10 @@ async def test_a_session_that_stays_down_is_reported_once_with_its_cause(
     monkeypatch.setattr("speaker.bgp.sessions.bfd_gate.REPORT_AFTER_S", 0.0)
     for _ in range(2):
         stage.watch._on_notification(down)
-    assert stage.down == list(stage.watch.report()["down"].items())
+    assert stage.down == list(stage.watch.report().down.items())
     assert cause in dict(stage.down)["one"]
     stage.watch._on_notification(STATUS)
-    assert not stage.watch.report()["down"]
+    assert not stage.watch.report().down
 
 
 async def test_a_silent_multihop_session_asks_for_multihop_bfd(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,7 @@ from speaker.layer2.responder import state_machine
 from speaker.layer2.responder.state_machine import Claimed
 from tests.support.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, nodes
 from tests.support.speaker.objects import Unreadable, advertisement, endpoints, node, pool, service
+from tests.support.status_documents import as_document
 from tests.unit.speaker.stage import ME, WEB, Stage
 
 
@@ -71,7 +72,7 @@ async def test_the_death_of_a_member_moves_its_addresses_here(stage: Stage) -> N
     views = [service(f"s{index}", f"192.0.2.{index}") for index in range(8)]
     stage.put(*views, *(endpoints("b", name=f"s{index}-1", of=f"s{index}") for index in range(8)))
     await stage.settled()
-    mine = set(stage.reconciler.report()["plan"]["owned"])
+    mine = set(stage.reconciler.report().plan.owned)
     assert 0 < len(mine) < 8
     stage.sent_frames()
     stage.members = nodes("a")
@@ -101,7 +102,7 @@ async def test_a_new_address_replaces_the_old_one(stage: Stage) -> None:
     await stage.settled()
     stage.put(service("web", "192.0.2.11"))
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {"192.0.2.11": ["eth0"]}
+    assert stage.reconciler.report().plan.owned == {"192.0.2.11": ["eth0"]}
     assert stage.log.facts("address_withdrawn")[0]["address"] == "192.0.2.10"
 
 
@@ -111,7 +112,7 @@ async def test_deleting_own_node_withdraws_ips(stage: Stage) -> None:
     await stage.settled()
     stage.delete(stage.stores.nodes, "a")
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {}
+    assert stage.reconciler.report().plan.owned == {}
     assert "there is no Node a" in stage.log.facts("address_withdrawn")[0]["detail"]
 
 
@@ -121,7 +122,7 @@ async def test_announces_after_join_wait(stage: Stage) -> None:
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
     assert stage.sent_frames() == []
-    assert stage.reconciler.report()["plan"]["services"][WEB]["reason"] == "WAITING_FOR_MEMBERS"
+    assert stage.reconciler.report().plan.services[WEB].reason == "WAITING_FOR_MEMBERS"
     assert not stage.reporter._complete
     stage.join_wait = ""
     stage.dirty.set()
@@ -138,7 +139,7 @@ async def test_a_new_interface_joins_the_announcement(stage: Stage) -> None:
     stage.dirty.set()
     await stage.settled()
     assert stage.wires.open["eth1"].said() == [(1, "192.0.2.10"), (2, "192.0.2.10")]
-    assert stage.reconciler.report()["plan"]["services"][WEB]["interfaces"] == ["eth0", "eth1"]
+    assert stage.reconciler.report().plan.services[WEB].interfaces == ["eth0", "eth1"]
 
 
 async def test_missing_interface_is_reported(stage: Stage) -> None:
@@ -155,14 +156,14 @@ async def test_interface_without_socket_is_unusable(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
-    decision = stage.reconciler.report()["plan"]["services"][WEB]
-    assert (decision["announcing"], decision["reason"]) == (False, "NO_USABLE_INTERFACE")
-    assert "lacks the capability CAP_NET_RAW" in decision["detail"]
+    decision = stage.reconciler.report().plan.services[WEB]
+    assert (decision.announcing, decision.reason) == (False, "NO_USABLE_INTERFACE")
+    assert "lacks the capability CAP_NET_RAW" in decision.detail
     stage.wires.refuse.clear()
     stage.links = (a_link(carrier=False),)
     stage.dirty.set()
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {"192.0.2.10": ["eth0"]}
+    assert stage.reconciler.report().plan.owned == {"192.0.2.10": ["eth0"]}
 
 
 async def test_problems_of_the_configuration_are_logged_once(stage: Stage) -> None:
@@ -189,11 +190,11 @@ async def test_an_address_is_announced_while_its_pool_is_broken_and_withdrawn_wh
     stage.put(pool("default", "nonsense", 2))
     await stage.settled()
     assert stage.registry.get_sample_value("metallb_k8s_client_config_stale_bool") == 1
-    assert stage.reconciler.report()["plan"]["owned"] == {"192.0.2.10": ["eth0"]}
+    assert stage.reconciler.report().plan.owned == {"192.0.2.10": ["eth0"]}
     assert stage.sent_frames() == [], "nothing has moved, so nothing is announced again"
     stage.delete(stage.stores.pools, "metallb-system/default")
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {}
+    assert stage.reconciler.report().plan.owned == {}
     assert stage.log.facts("address_withdrawn")[0]["reason"] == "ADDRESS_IN_NO_POOL"
 
 
@@ -205,14 +206,14 @@ async def test_startup_with_invalid_pool_announces_only_its_ips(stage: Stage) ->
     stage.put(service("alien", "198.51.100.8"), endpoints("b", name="alien-1", of="alien"))
     stage.sync()
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {"198.51.100.7": ["eth0"]}
-    assert stage.reconciler.report()["plan"]["services"]["default/alien"]["reason"] == "ADDRESS_IN_NO_POOL"
+    assert stage.reconciler.report().plan.owned == {"198.51.100.7": ["eth0"]}
+    assert stage.reconciler.report().plan.services["default/alien"].reason == "ADDRESS_IN_NO_POOL"
     stage.put(pool("torn", "198.51.100.0/24", 2))
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {"198.51.100.7": ["eth0"], "198.51.100.8": ["eth0"]}
+    assert stage.reconciler.report().plan.owned == {"198.51.100.7": ["eth0"], "198.51.100.8": ["eth0"]}
     stage.delete(stage.stores.pools, "metallb-system/torn")
     await stage.settled()
-    assert stage.reconciler.report()["plan"]["owned"] == {}
+    assert stage.reconciler.report().plan.owned == {}
 
 
 async def test_a_turn_of_the_loop_decides_a_bounded_number_of_services(stage: Stage) -> None:
@@ -247,7 +248,7 @@ async def test_the_status_shows_nodes_links_and_decisions(stage: Stage) -> None:
     stage.sync()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     await stage.settled()
-    report = stage.reconciler.report()
+    report = as_document(stage.reconciler.report())
     assert report["world"]["nodes"] == {
         "a": {"candidate": True, "detail": ""},
         "b": {"candidate": False, "detail": "b is not a memberlist member"},
@@ -255,6 +256,10 @@ async def test_the_status_shows_nodes_links_and_decisions(stage: Stage) -> None:
     assert report["world"]["links"][0]["usable"] is True
     assert report["plan"]["services"][WEB] == {
         "addresses": ["192.0.2.10"],
+        "own_faults": "",
+        "ranking_text": "",
+        "sticky": False,
+        "without_interface": {},
         "announcing": True,
         "interfaces": ["eth0"],
         "winner": "a",
@@ -301,7 +306,7 @@ async def test_handover_replies_until_successor_announces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     decision = stage.reconciler.plan.decisions[WEB]
     assert (decision.announce, decision.winner) == (None, "b")
-    assert stage.reconciler.report()["plan"]["handover"] == {address: "b"}
+    assert stage.reconciler.report().plan.handover == {address: "b"}
     wire = stage.wires.open["eth0"]
     wire.deliver(asked(address))
     await until(lambda: wire.sent, "an answer")
@@ -319,7 +324,7 @@ async def test_cancelled_handover_reannounces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     stage.members = nodes("a")
     stage.dirty.set()
-    await until(lambda: not stage.reconciler.report()["plan"]["handover"], "it is ours again")
+    await until(lambda: not stage.reconciler.report().plan.handover, "it is ours again")
     assert stage.ownership.owned() == {ip_address(address): {"eth0"}}
     assert stage.sent_frames() == [(1, address), (2, address)]
 
@@ -328,7 +333,7 @@ async def test_service_deletion_during_handover_withdraws_at_once(stage: Stage) 
     await a_moving_address(stage)
     stage.delete(stage.stores.services, WEB)
     await until(lambda: not stage.ownership.owned(), "silence")
-    assert stage.reconciler.report()["plan"]["handover"] == {}
+    assert stage.reconciler.report().plan.handover == {}
 
 
 async def test_ip_without_successor_is_withdrawn_at_once(stage: Stage) -> None:
@@ -347,7 +352,7 @@ async def test_shutdown_hands_over_and_stops_deciding(stage: Stage) -> None:
     await stage.settled()
     stage.sent_frames()
     leaving = asyncio.create_task(stage.reconciler.hand_over_all())
-    await until(lambda: stage.reconciler.report()["plan"]["handover"] == {moved: "b"}, "the handover")
+    await until(lambda: stage.reconciler.report().plan.handover == {moved: "b"}, "the handover")
     stage.members = nodes("a")
     stage.dirty.set()
     wire = stage.wires.open["eth0"]
@@ -417,7 +422,7 @@ async def test_foreign_claim_is_defended_and_reported(stage: Stage, monkeypatch:
     (facts,) = stage.log.facts("address_claimed_by_stranger")
     assert (facts["address"], facts["mac"], facts["interface"]) == (str(VIP), OTHER_MAC.hex(":"), "eth0")
     assert stage.registry.get_sample_value("metallb_layer2_foreign_claims", {"ip": str(VIP)}) == 1
-    (shown,) = stage.reconciler.report()["plan"]["conflicts"][str(VIP)]
+    (shown,) = as_document(stage.reconciler.report().plan.conflicts[str(VIP)])
     assert (shown["mac"], shown["speaker"], shown["count"], shown["foreign"]) == (OTHER_MAC.hex(":"), None, 1, True)
 
 
@@ -432,7 +437,7 @@ async def test_early_claim_by_successor_is_not_defended(stage: Stage) -> None:
     await until(lambda: not stage.ownership.owned(), "silence")
     assert stage.log.facts("address_handed_over")[0]["cause"] == "successorHeard"
     assert stage.ownership.defense.wake_at() is None
-    assert stage.reconciler.report()["plan"]["conflicts"] == {}
+    assert stage.reconciler.report().plan.conflicts == {}
 
 
 async def test_concurrent_claim_does_not_prevent_defense(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -549,7 +554,7 @@ async def test_decision_error_is_isolated(stage: Stage) -> None:
     stage.put(msgspec.structs.replace(selecting, metadata=msgspec.structs.replace(selecting.metadata, generation=2)))
     stage.put(service("dns", "192.0.2.12", metadata={"labels": {"a": "b"}}))
     await stage.settled()
-    report = stage.reconciler.report()
+    report = as_document(stage.reconciler.report())
     assert report["plan"]["owned"] == {"192.0.2.10": ["eth0"], "192.0.2.12": ["eth0"]}
     assert [one["object"] for one in report["failures"]["objects"]] == ["Service default/web"]
     assert len(stage.log.facts("object_failed")) == 1

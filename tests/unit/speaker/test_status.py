@@ -322,7 +322,7 @@ async def test_write_failure_is_logged_counted_and_retried(cluster: Cluster) -> 
         node.reporter.changed(WEB, None, announcing("eth0"))
         await until(lambda: "status_not_written" in node.log.events(), "a warning")
         assert node.metrics.update_errors._values[""] >= 1
-        assert node.reporter.pending()[WEB]["state"] == "waiting to retry"
+        assert node.reporter.pending()[WEB].state == "waiting to retry"
 
 
 async def reporting_to(client: KubeClient, group: asyncio.TaskGroup, pod_name: str = "") -> asyncio.Task[None]:

@@ -79,7 +79,7 @@ class Run:
     def wait(self, seconds: float = SETTLE_S) -> list[float]:
         """Let virtual time pass."""
         turns = self._loop.run_for(seconds)
-        assert not self.daemon.failures.report()["total"], self.daemon.failures.report()
+        assert not self.daemon.failures.report().total, self.daemon.failures.report()
         return turns
 
     def put(self, burst: Burst) -> list[float]:

@@ -91,7 +91,7 @@ def test_a_service_over_a_limit_keeps_its_ip_and_gets_an_event():
         run.put(burst)
         run.lose_node(burst)
         assert speaker.context.plan.services_at(inputs.FIRST_IP) == ("games/large",)
-        assert "exceed 10,000" in speaker.steering.report()["skipped"]["games/large"]
+        assert "exceed 10,000" in speaker.steering.report().skipped["games/large"]
         correlator = speaker.api.recorder.correlator
         reasons = []
         while event := correlator.take(("Service", "games", "large", "large")):

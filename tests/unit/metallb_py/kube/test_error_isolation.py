@@ -7,6 +7,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from metallb_py.kube.error_isolation import Failures
+from tests.support.status_documents import as_document
 
 
 class Lines:
@@ -44,12 +45,12 @@ def test_different_error_of_the_same_object_is_logged() -> None:
 def test_a_failing_object_is_listed_until_the_step_succeeds() -> None:
     failures = Failures(Lines())
     attempt(failures, "a", ValueError("\x1b" * 100_000))
-    listed: Any = failures.report()["objects"]
+    listed: Any = as_document(failures.report().objects)
     assert [(one["object"], one["doing"]) for one in listed] == [("Service ns/a", "deciding about it")]
     assert listed[0]["error"].isprintable()
     assert len(listed[0]["error"]) <= 1024
     attempt(failures, "a", None)
-    assert failures.report() == {"total": 1, "failing": 0, "objects": []}
+    assert as_document(failures.report()) == {"total": 1, "failing": 0, "objects": []}
 
 
 def test_cancellation_is_not_caught() -> None:

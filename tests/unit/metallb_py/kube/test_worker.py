@@ -45,7 +45,7 @@ async def test_internal_error_is_logged_and_isolated_to_its_key() -> None:
         await worker.idle()
         assert done == ["a", "b"]
         (pending,) = worker.pending().values()
-        assert (pending["state"], pending["error"]) == ("waiting to retry", "ZeroDivisionError: oh")
+        assert (pending.state, pending.error) == ("waiting to retry", "ZeroDivisionError: oh")
         assert log.events()[:2] == ["request_not_made", "not_done"]
 
 
@@ -108,7 +108,7 @@ async def test_pending_items_complete_after_an_outage() -> None:
         async with working(attempt, client) as (worker, _):
             for number in range(100):
                 worker.request(f"s{number}")
-            await until(lambda: any(one.get("error") for one in worker.pending().values()))
+            await until(lambda: any(one.error for one in worker.pending().values()))
             async with responding(answer, port=int(url.rpartition(":")[2])):
                 await until(lambda: not worker.pending())
     assert tries < 150, "only a few asked while it was away"

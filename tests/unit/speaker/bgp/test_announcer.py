@@ -21,6 +21,7 @@ from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.decide.world import Node
+from tests.support.status_documents import as_document
 from tests.support.wires import Lines
 from tests.unit.speaker.bgp.builders import ME, NO_SIX, ONE, SITE, TWO, a_cluster, an_ad, router, web
 from tests.unit.speaker.bgp.stage import OTHER, WEB, Stage
@@ -112,7 +113,7 @@ async def test_dynamic_asn_is_remembered(tmp_path: Path) -> None:
     stage.supervisor.sessions.handle(PeerOpen(peering.neighbor.key, 4200000000, "192.0.2.9", 90, None), 0.0)
     stage.announcer.sync(config)
     assert stage.announcer.peering_set.peerings == (peering,)
-    assert stage.announcer.report()["peers"]["any"]["peer_asn"] == 4200000000
+    assert stage.announcer.report().peers["any"].peer_asn == 4200000000
 
 
 def test_node_change_updates_peer_problems(tmp_path: Path) -> None:
@@ -142,7 +143,7 @@ async def test_the_metrics_and_the_report_show_each_session(tmp_path: Path) -> N
         assert f'metallb_bgp_{name}{{peer="192.0.2.1:179"}} 1.0' in lines
     assert 'metallb_bgp_acknowledged_prefixes_total{peer="192.0.2.1:179"} 0.0' in lines
     assert 'metallb_bgp_session_up{peer="[2001:db8:1::4]:179"} 0.0' in lines
-    report = stage.announcer.report()
+    report = as_document(stage.announcer.report())
     assert {name: one["up"] for name, one in report["peers"].items()} == {"one": True, "six": False}
     assert report["services"][WEB]["one"]["prefixes"] == ["198.51.100.0/24"]
 
@@ -213,7 +214,7 @@ async def test_the_end_of_a_session_shows_in_metrics_and_report_with_its_meaning
     assert f"metallb_bgp_session_flaps_total{{{peer}}} 1.0" in text
     told = "Cease, Administrative Shutdown (6/2): the session was shut down by an administrator"
     assert f'metallb_bgp_last_notification{{code="6/2",meaning="{told}",{peer}}} 1.0' in text
-    shown = stage.announcer.report()["peers"]["one"]
+    shown = as_document(stage.announcer.report().peers["one"])
     assert shown["notification"] == {"received": True, "meaning": told, "text": "good night"}
     assert (shown["reason"], shown["cause"]) == (f"the router sent NOTIFICATION {told}", "it refuses connections")
 

@@ -123,7 +123,7 @@ async def test_down_session_is_diagnosed(tmp_path: Path) -> None:
     found = dict(recorder.heard)
     assert found[ONE].startswith(f"missing: connection refused on port {shut_port}")
     assert found[PeerName("two")].startswith("missing: the router accepts the connection")
-    assert stage.announcer.report()["peers"]["one"]["cause"] in found[ONE]
+    assert stage.announcer.report().peers["one"].cause in found[ONE]
 
 
 async def test_changed_cause_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -139,7 +139,7 @@ async def test_changed_cause_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
             router.listen()
             await until(lambda: len(recorder.heard) == 2, "it is told that the router sends no OPEN")
     assert "the router accepts the connection" in recorder.heard[1][1]
-    assert stage.announcer.report()["peers"]["one"]["cause"] in recorder.heard[1][1]
+    assert stage.announcer.report().peers["one"].cause in recorder.heard[1][1]
 
 
 async def test_concurrent_probes_are_limited(tmp_path: Path) -> None:

@@ -1,6 +1,5 @@
 """Health reports in memberlist metadata and in /status."""
 
-import json
 from ipaddress import ip_interface
 
 import msgspec
@@ -10,6 +9,7 @@ from memberlist import profiles
 from speaker.decide.health import ADDRESSES_MAX, BgpRestart, Check, Fault, Restart, Steers, Stopping
 from speaker.health import messages, status
 from speaker.health.report import HealthReport, KubeProxyState, SessionRecord, cluster_health, decode, encode, pack
+from tests.support.status_documents import as_document
 
 FAULT = Fault(Check.NOT_FORWARDING, "::/0")
 ADDRESSES = tuple(pack(ip_interface(f"2001:db8:{n}::1/64")) for n in range(ADDRESSES_MAX))
@@ -29,7 +29,7 @@ def test_health_report_round_trip():
     )
     assert decode(encode(report)) == report
     health = cluster_health({"a"}, {"a": report})
-    assert status.read(json.loads(json.dumps({"health": status.write(health)}))) == health
+    assert status.read(as_document({"health": status.write(health)})) == health
     assert status.read({}) == {}
 
 

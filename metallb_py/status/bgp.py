@@ -1,0 +1,100 @@
+"""BGP and BFD in a speaker's /status."""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import UNSET, Struct, UnsetType
+
+
+class NotificationStatus(Struct, kw_only=True):
+    """The last NOTIFICATION of a session."""
+
+    received: bool
+    meaning: str
+    text: str
+
+
+class PeerStatus(Struct, kw_only=True):
+    """The session with one BGPPeer."""
+
+    address: str
+    port: int
+    my_asn: int = 0
+    peer_asn: int | None
+    router_id: str = ""
+    up: bool
+    reason: str = ""
+    """How the session ended."""
+    cause: str = ""
+    """What the speaker has found out about why it is down."""
+    established: int = 0
+    families: Sequence[str] = ()
+    hold_time_s: int | None = None
+    wanted: int | UnsetType = UNSET
+    """The number of routes that the peer should have; UNSET until ExaBGP knows the session."""
+    sent: int = 0
+    unsendable: Sequence[str] = ()
+    notification: NotificationStatus | None = None
+
+
+class VerdictStatus(Struct, kw_only=True):
+    """The prefixes of one Service that go to one peer, or the reason for none."""
+
+    prefixes: Sequence[str]
+    reason: str
+    detail: str
+    filter_reasons: Sequence[str] = ()
+    """The reasons for which the session leaves out other prefixes."""
+
+
+class PeerProblem(Struct, kw_only=True):
+    """An error or a warning about a BGPPeer on this node."""
+
+    peer: str
+    text: str
+    keeps_last_valid: bool
+    """Whether the session runs with an earlier version of the BGPPeer."""
+
+
+class SiteStatus(Struct, kw_only=True):
+    """The node's own facts, from which lbctl predicts its sessions after a change."""
+
+    links: Mapping[str, Sequence[str]]
+    deprecated: Sequence[str] = ()
+    vrfs: Mapping[str, str] = {}
+    secrets: Mapping[str, bool]
+    """Whether the password in each Secret is usable."""
+    routers: Mapping[str, str]
+    asns: Mapping[str, int]
+    binds: bool
+    """Whether the speaker may bind a socket to a device."""
+
+
+class BgpStatus(Struct, kw_only=True):
+    """The sessions, and the verdicts by Service and peer."""
+
+    peers: Mapping[str, PeerStatus]
+    elsewhere: Sequence[str] = ()
+    """The BGPPeers that select only other nodes."""
+    peer_problems: Sequence[PeerProblem] = ()
+    problems: Sequence[str] = ()
+    """The texts of `peer_problems`."""
+    exabgp_restarts: int = 0
+    site: SiteStatus | None = None
+    services: Mapping[str, Mapping[str, VerdictStatus]] = {}
+
+
+class BfdStatus(Struct, kw_only=True):
+    """The BFD process and its sessions. The default is that of a speaker without BFD."""
+
+    pid: int | None = None
+    restarts: int = 0
+    problem: str = ""
+    down: Mapping[str, str] = {}
+    """The cause for each BGPPeer whose BFD session is down."""
+    waiting: Sequence[str] = ()
+    """The routers whose BGP sessions wait for BFD."""
+    say: str = "status"
+    sessions: Sequence[object] = ()
+    """The BFD process's own SessionStatus messages, which lbctl does not read."""
+    refused: Mapping[str, int] = {}
+    """The number of discarded packets, by reason."""

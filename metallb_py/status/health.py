@@ -1,0 +1,58 @@
+"""Node health and fast failover in a speaker's /status."""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+
+class FaultStatus(Struct, kw_only=True):
+    """A failed health check."""
+
+    check: str
+    network: str
+    advertisement: str
+    recovering: bool
+    message: str = ""
+
+
+class NodeHealthStatus(Struct, kw_only=True):
+    """What all speakers know of one node."""
+
+    faults: Sequence[FaultStatus]
+    addresses: Sequence[str]
+    bgp: bool
+    stand_in: str | None
+    peers_down: Sequence[int] = ()
+    rules: int | None = None
+
+
+class DataPathStatus(Struct, kw_only=True):
+    """This speaker's forwarding check of one node in one network."""
+
+    node: str
+    network: str
+    state: str
+    passes: bool
+
+
+class ProbesStatus(Struct, kw_only=True):
+    """The forwarding checks that this speaker sends. The default is that of a speaker without health checks."""
+
+    ever_answered: bool = False
+    """Whether any was answered, which shows that its SYNs can leave the node."""
+    paths: Sequence[DataPathStatus] = ()
+
+
+class ImpairmentStatus(Struct, kw_only=True):
+    """A bad link or a starved speaker, and whether the node ranks last for it."""
+
+    detail: str
+    remedy: str
+    ranks_last: bool
+
+
+class SelfCheck(Struct, frozen=True):
+    """Whether fast failover may patch Pod statuses, and the live nodes that do not answer its host probe. None is not known yet."""
+
+    permitted: bool | None = None
+    unanswered: list[str] | None = None

@@ -1,0 +1,47 @@
+"""Traffic steering and direct server return in a speaker's /status."""
+
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct, field
+
+
+class RedirectsStatus(Struct, kw_only=True):
+    """The redirects of connections between Pods, as from an ingress controller to its backends."""
+
+    clients: Sequence[str] = field(default=(), name="from")
+    """The Services whose Pods' connections are redirected."""
+    to: Mapping[str, Sequence[str]] = {}
+    """By avoided node, the Services whose Pods there are replaced."""
+    skipped: Mapping[str, str] = {}
+
+
+class SteeringStatus(Struct, kw_only=True):
+    """What this node's steering rules do."""
+
+    problem: str
+    """Why steering does not work; empty if it does."""
+    untested: str | None = None
+    """Why it steers on a link that no probe has tested; None if the speaker is too old to test."""
+    presumed: str = ""
+    """Why it is not known that packets reach its rules."""
+    avoided: Mapping[str, str]
+    """The reason for each node whose endpoints are avoided."""
+    steered: Sequence[str]
+    skipped: Mapping[str, str]
+    """The reason for each Service that still uses those endpoints."""
+    redirected: RedirectsStatus = field(default_factory=RedirectsStatus)
+    forwarded: Mapping[str, Mapping[str, int | None]]
+    """The number of open connections, by IP and previous owner; None until they are counted."""
+
+
+class DirectReturnStatus(Struct, kw_only=True):
+    """How connections are divided among the nodes. The default is that of a speaker without direct server return."""
+
+    obstacles: Mapping[str, str] = {}
+    """Why an annotated Service has no shares."""
+    no_return_route: Sequence[tuple[str, int]] = ()
+    """Each node and IP version without a route to the clients."""
+    shares: Mapping[str, Mapping[str, float]] = {}
+    """By IP and node."""
+    left_out: Mapping[str, Mapping[str, str]] = {}
+    """By IP, the reason for each node without a share."""
