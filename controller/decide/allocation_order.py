@@ -43,7 +43,7 @@ class Turn(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class AllocationOrder:
-    """Orders Services for the planner (plan.py).
+    """Orders Services for the planner (planning/serve.py).
 
     Attributes:
         ledger: which Service holds which IP.

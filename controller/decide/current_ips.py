@@ -1,6 +1,6 @@
 """Decides whether a Service keeps its current IPs, and handles every other case that needs no allocation.
 
-controller/decide/plan.py calls settle() first for every Service, oldest first. `assumed` is the Service's recorded state,
+planning/settle.py calls settle() first for every Service, oldest first. `assumed` is the Service's recorded state,
 assuming that our pending write succeeds. Pure, except that the ledger is updated to match the result.
 """
 

@@ -1,7 +1,7 @@
 """Finds Services that list another Service's load balancer IP in `spec.externalIPs`. Pure.
 
 kube-proxy programs both Services for that IP and port, and either may get the traffic. The controller cannot prevent that, so
-controller/decide/plan.py reports it on the Service that holds the IP.
+planning/record.py reports it on the Service that holds the IP.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Recognizes a Service whose IPs another controller has overwritten, such as k3s ServiceLB. Pure.
 
-controller/decide/plan.py then decides as if the status still had the Service's own IPs. Two changes by hand are respected:
+planning/settle.py then decides as if the status still had the Service's own IPs. Two changes by hand are respected:
 writing other IPs of a pool, and clearing the status together with the ip-allocated-from-pool annotation.
 """
 

@@ -12,7 +12,7 @@ sync, and Cilium rejects the second Service until it changes again. So BOTH last
 after it: twice, in case a proxy coalesces the first update with BOTH. docs/development/decisions/0013 has the alternatives.
 
 The Services hold the whole state, so another controller can continue. Before BOTH a transfer can be cancelled; after that it
-completes, whatever the annotations say. controller/decide/plan.py calls Transfers.settle, which wraps current_ips.settle.
+completes, whatever the annotations say. planning/settle.py calls Transfers.settle, which wraps current_ips.settle.
 Pure.
 """
 

@@ -1,7 +1,7 @@
 """Chooses the IPs for a Service, or explains why none is available. Start at allocate().
 
 Pure: it reads the ledger (the record of which Service holds which IP) and claims nothing. The
-caller, controller/decide/plan.py, does that.
+caller, controller/decide/planning/assign.py, does that.
 
 Two rules keep a Service's IPs stable. It gets its "own" IPs back, those that it has or had
 (own_ips.py). If a pool's IPv6 prefix has changed, it keeps its host part (renumbering.py).

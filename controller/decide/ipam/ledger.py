@@ -1,6 +1,6 @@
 """The ledger records which Service holds which IP, and which IPs are free.
 
-Only the planner (plan.py) writes it. The planner rebuilds it from the Services' statuses at
+Only the planner (plan.py, planning/) writes it. The planner rebuilds it from the Services' statuses at
 startup and when the pools change. Lookups cost the same with 10 Services as with 10,000.
 
 The states of an IP. They overlap: a shared IP can be held by one Service and retained for another.
