@@ -312,11 +312,12 @@ def _port(view: Service, port: ServicePort, facts: Facts) -> Hop:
     result = pod_ports.judge(view, port, facts)
     tried = [pod for pod in facts.pod_ports.get(view.key, ()) if pod.port == name]
     data = {"port": port.port, "protocol": port.protocol, "target_ports": sorted({pod.number for pod in tried})}
-    hop = Hop(f"port {name}", State.NOT_TESTED, result.untested, _probe(view.key), result.hint, data=data)
-    if result.evidence:
-        return replace(hop, state=State.OK, text=result.evidence, test="")
+    hop = Hop(f"port {name}", State.NOT_TESTED, result.detail, _probe(view.key), result.hint, data=data)
+    if result.state is pod_ports.PortState.OPEN:
+        return replace(hop, state=State.OK, test="")
     has_endpoints = facts.has_read("slices", view.key) and endpoints.is_served(view, facts)
-    if result.closed or (has_endpoints and port in endpoints.unserved_ports(view, None, None, facts)):
+    is_closed = result.state is pod_ports.PortState.CLOSED
+    if is_closed or (has_endpoints and port in endpoints.unserved_ports(view, None, None, facts)):
         return replace(hop, state=State.FAIL, test="")
     if facts.has_read("slices", view.key) and not has_endpoints:
         return replace(hop, text="there is no Pod to try", test="")

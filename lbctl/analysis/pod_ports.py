@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from config.text import join_limited
@@ -19,24 +20,33 @@ _OTHER_PROTOCOL: Final = {"TCP": "UDP", "UDP": "TCP"}
 _SET_PROTOCOL: Final = "If the server uses UDP, set `protocol: UDP` on the Service's port; the default is TCP."
 
 
+class PortState(Enum):
+    """What the evidence shows about a port."""
+
+    OPEN = auto()
+    CLOSED = auto()
+    """It is proven to be closed on every Pod that was tried."""
+    FAULTY = auto()
+    """It is closed on only some Pods, or has the wrong protocol."""
+    UNTESTED = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class PortResult:
-    """What is known about one port. With neither `evidence` nor `finding`, it is untested."""
+    """The state of one port, with its explanation."""
 
-    evidence: str = ""
-    """What shows that it works."""
+    state: PortState
+    detail: str = ""
+    """Why it counts as OPEN or UNTESTED."""
     finding: Finding | None = None
-    closed: bool = False
-    """Whether the finding is proven for every Pod that was tried."""
-    untested: str = ""
-    """Why nothing is known."""
+    """Why it is CLOSED or FAULTY."""
     hint: str = ""
     """A guess with its remedy, for what may also be intended."""
 
     @property
     def suspicion(self) -> str:
         """The hint, if it may explain why this very port fails."""
-        return "" if self.evidence else self.hint
+        return "" if self.state is PortState.OPEN else self.hint
 
 
 def name_of(port: ServicePort) -> str:
@@ -49,7 +59,7 @@ def findings(service: Service, facts: Facts) -> Iterator[tuple[Finding, bool]]:
     if not facts.pod_ports.get(service.key):
         return
     results = [judge(service, port, facts) for port in service.spec.ports or ()]
-    all_closed = all(result.closed for result in results)
+    all_closed = all(result.state is PortState.CLOSED for result in results)
     for result in results:
         if result.finding is not None:
             yield result.finding, all_closed
@@ -76,14 +86,15 @@ def judge(service: Service, port: ServicePort, facts: Facts) -> PortResult:
     closed = [pod for pod in pods if _is_closed(pod, refused_through_ip=bool(refused_from))]
     all_closed = bool(closed) and closed == pods
     if closed and not (all_closed and accepted_from):
-        return PortResult(finding=_closed_finding(port, closed, all_closed=all_closed), closed=all_closed and not accepted_from)
+        state = PortState.CLOSED if all_closed else PortState.FAULTY
+        return PortResult(state, finding=_closed_finding(port, closed, all_closed=all_closed))
     unforwarded = _unforwarded(service, port, pods, facts)
     if evidence := _evidence(pods, accepted_from):
-        return PortResult(evidence, hint=_forwarding_hint(port, unforwarded))
+        return PortResult(PortState.OPEN, evidence, hint=_forwarding_hint(port, unforwarded))
     if unforwarded is not None and port.protocol == "TCP" and _is_undeclared(unforwarded):
         text = f"port {name} leads to {unforwarded.target}, but Pod {unforwarded.pod} declares only {unforwarded.number}/UDP"
-        return PortResult(finding=Finding("LB067", text, _SET_PROTOCOL, port=name))
-    return PortResult(untested=_why_untested(port, pods), hint=_hint(pods) or _forwarding_hint(port, unforwarded))
+        return PortResult(PortState.FAULTY, finding=Finding("LB067", text, _SET_PROTOCOL, port=name))
+    return PortResult(PortState.UNTESTED, _why_untested(port, pods), hint=_hint(pods) or _forwarding_hint(port, unforwarded))
 
 
 def _is_undeclared(pod: PodPort) -> bool:

@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -104,44 +104,17 @@ def run(
     if not 0 < options.timeout <= TIMEOUT_MAX_S:
         raise CommandError(f"--timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
     address = _address(options.service)
-
-    def targets(facts: Facts) -> list[Target] | Verdict:
-        return _of_service(options, facts) if address is None else [_of_address(address, facts)]
-
-    def reread(before: Target) -> Target:
-        """Return the target as it is now, with all that may explain a failure; unchanged if the cluster does not tell."""
-        if not before.services:
-            return before
-        with suppress(CommandError):
-            fresh = targets(read(options, partial(_read_causes, before.services)))
-            if not isinstance(fresh, Verdict):
-                return next((candidate for candidate in fresh if candidate.address == before.address), before)
-        return before
-
-    def examine(before: Target) -> _Result:
-        """After a bad result, read the cluster again: the IP may have moved."""
-        update(f"lbctl probe: probing {before.address}")
-        ports = _numbers(options.port, "TCP", before.ports)
-        udp_ports = _numbers(options.port, "UDP", before.udp_ports)
-        wanted = {port: before.ports.get(port, Port()).connections for port in ports}
-        seen = test(_unicast(before.address), wanted, options.timeout, udp_ports)
-        verdict = judge(seen, before)
-        if not verdict.findings and not verdict.warnings:
-            return _Result(seen, before, verdict)
-        after = reread(before)
-        if not may_have_moved(seen, before, after):
-            return _Result(seen, after, judge(seen, after))
-        again = test(after.address, wanted, options.timeout, udp_ports)
-        return _Result(again, after, after_move(seen, again, after))
-
+    prober = _Prober(options, address, read, test)
     with progress("lbctl probe: reading the cluster") as update:
         facts, unread = _read(options, address, read)
-        targets_or_verdict = targets(facts)
+        targets_or_verdict = prober.targets(facts)
+        results = []
         if isinstance(targets_or_verdict, Verdict):
-            results = []
             verdicts = [targets_or_verdict]
         else:
-            results = [examine(before) for before in targets_or_verdict]
+            for expected in targets_or_verdict:
+                update(f"lbctl probe: probing {expected.address}")
+                results.append(prober.examine(expected))
             verdicts = [result.verdict for result in results]
     worst_first = list(_EXIT)
     worst = min(verdicts, key=lambda verdict: worst_first.index(verdict.status))
@@ -156,6 +129,46 @@ def run(
     else:
         _print(worst, "")
     return _EXIT[worst.status]
+
+
+@dataclass(frozen=True, slots=True)
+class _Prober:
+    """Probes the IP or the Service that the user has named. `read` reads the cluster, and `test` sends the packets."""
+
+    options: argparse.Namespace
+    address: IPAddress | None
+    """None if the user has named a Service."""
+    read: Callable[..., Facts]
+    test: Callable[..., Observation]
+
+    def targets(self, facts: Facts) -> list[Target] | Verdict:
+        """Return the IPs to probe, or why there are none."""
+        return _of_service(self.options, facts) if self.address is None else [_of_address(self.address, facts)]
+
+    def reread(self, before: Target) -> Target:
+        """Return the target as it is now, with all that may explain a failure; unchanged if the cluster does not tell."""
+        if not before.services:
+            return before
+        with suppress(CommandError):
+            fresh = self.targets(self.read(self.options, partial(_read_causes, before.services)))
+            if not isinstance(fresh, Verdict):
+                return next((candidate for candidate in fresh if candidate.address == before.address), before)
+        return before
+
+    def examine(self, before: Target) -> _Result:
+        """Probe one IP. After a bad result, read the cluster again: the IP may have moved."""
+        ports = _numbers(self.options.port, "TCP", before.ports)
+        udp_ports = _numbers(self.options.port, "UDP", before.udp_ports)
+        wanted = {port: before.ports.get(port, Port()).connections for port in ports}
+        seen = self.test(_unicast(before.address), wanted, self.options.timeout, udp_ports)
+        verdict = judge(seen, before)
+        if not verdict.findings and not verdict.warnings:
+            return _Result(seen, before, verdict)
+        after = self.reread(before)
+        if not may_have_moved(seen, before, after):
+            return _Result(seen, after, judge(seen, after))
+        again = self.test(after.address, wanted, self.options.timeout, udp_ports)
+        return _Result(again, after, after_move(seen, again, after))
 
 
 async def _read_causes(keys: Sequence[str], client: KubeClient, facts: Facts) -> Facts:
