@@ -21,11 +21,24 @@ SHORT_NAME = re.compile(
 
 
 def short_names(text: str) -> list[str]:
-    return [found[1] for line in text.splitlines() if "--api-version" not in line for found in SHORT_NAME.finditer(line)]
+    """Return the resources that the kubectl commands in a text name without their API group."""
+    names = []
+    for line in text.splitlines():
+        if "--api-version" not in line:
+            names += SHORT_NAME.findall(line)
+    return names
+
+
+def shown_files() -> list[Path]:
+    """Return the files whose text users may see."""
+    paths = list(ROOT.glob("*.md"))
+    for folder in SHOWN:
+        paths += (ROOT / folder).rglob("*.*")
+    return [path for path in paths if path.suffix in {".md", ".py", ".yaml", ".txt", ".tpl", ".html"}]
 
 
 @pytest.mark.parametrize(
-    ("command", "found"),
+    ("command", "expected"),
     [
         ("kubectl get ipaddresspools.metallb.io,bgppeers -o yaml", ["bgppeers"]),
         ("`kubectl -n x describe BGPPeer` shows", ["BGPPeer"]),
@@ -35,11 +48,14 @@ def short_names(text: str) -> list[str]:
         ("`kubectl get bgppeers.metallb.io` lists each BGPPeer", []),
     ],
 )
-def test_short_names_are_recognized(command: str, found: list[str]) -> None:
-    assert short_names(command) == found
+def test_short_names_are_recognized(command: str, expected: list[str]) -> None:
+    assert short_names(command) == expected
 
 
 def test_kubectl_commands_use_fully_qualified_names() -> None:
-    files = [*ROOT.glob("*.md"), *(one for folder in SHOWN for one in (ROOT / folder).rglob("*.*"))]
-    texts = {one: one.read_text() for one in files if one.suffix in {".md", ".py", ".yaml", ".txt", ".tpl", ".html"}}
-    assert {str(one.relative_to(ROOT)): found for one, text in texts.items() if (found := short_names(text))} == {}
+    names_by_file = {}
+    for path in shown_files():
+        names = short_names(path.read_text())
+        if names:
+            names_by_file[str(path.relative_to(ROOT))] = names
+    assert names_by_file == {}

@@ -1,4 +1,7 @@
-"""IP headers and checksums (RFC 791, RFC 8200, RFC 1071). `ends` are the packed source and destination of a packet."""
+"""IP headers and checksums (RFC 791, RFC 8200, RFC 1071).
+
+`addresses` is always the packed source address followed by the packed destination: 8 bytes for IPv4, and 32 for IPv6.
+"""
 
 from __future__ import annotations
 
@@ -9,29 +12,38 @@ from typing import Final
 IP_ETHERTYPE: Final = {4: 0x0800, 6: 0x86DD}
 DONT_FRAGMENT: Final = 0x4000
 DEFAULT_TTL: Final = 64
+_IPV4_CHECKSUM_OFFSET: Final = 10
 FOREIGN: Final = {4: ip_address("203.0.113.254"), 6: ip_address("2001:db8:ffff::fe")}
 """Stands for a remote client. These addresses are reserved for documentation (RFC 5737, RFC 3849)."""
 
 
-def packet(ends: bytes, protocol: int, payload: bytes, *, ttl: int = DEFAULT_TTL, flags: int = 0) -> bytes:
+def packet(addresses: bytes, protocol: int, payload: bytes, *, ttl: int = DEFAULT_TTL, flags: int = 0) -> bytes:
     """Return what follows the MAC addresses in a frame: the EtherType, an IPv4 or IPv6 header, and the payload."""
-    is_ipv6 = len(ends) == 32
+    is_ipv6 = len(addresses) == 32
     if is_ipv6:
-        return struct.pack("!HB3xHBB", IP_ETHERTYPE[6], 0x60, len(payload), protocol, ttl) + ends + payload
-    header = struct.pack("!BxHxxHBBxx", 0x45, 20 + len(payload), flags, ttl, protocol) + ends
-    return IP_ETHERTYPE[4].to_bytes(2) + with_checksum(header, 10) + payload
+        return struct.pack("!HB3xHBB", IP_ETHERTYPE[6], 0x60, len(payload), protocol, ttl) + addresses + payload
+    header = struct.pack("!BxHxxHBBxx", 0x45, 20 + len(payload), flags, ttl, protocol) + addresses
+    return IP_ETHERTYPE[4].to_bytes(2) + with_checksum(header, _IPV4_CHECKSUM_OFFSET) + payload
 
 
-def pseudo_header(ends: bytes, protocol: int, payload: bytes) -> bytes:
+def pseudo_header(addresses: bytes, protocol: int, payload: bytes) -> bytes:
     """Return the words that a checksum of TCP, UDP or ICMPv6 covers besides the payload."""
-    return ends + struct.pack("!HH", protocol, len(payload))
+    return addresses + struct.pack("!HH", protocol, len(payload))
 
 
-def with_checksum(data: bytes, at: int, pseudo: bytes = b"", *, zero: int = 0) -> bytes:
-    """Return the data with its checksum filled in at an offset that holds two zero bytes. UDP writes a `zero` as 0xFFFF."""
+def with_checksum(data: bytes, offset: int, pseudo: bytes = b"", *, zero: int = 0) -> bytes:
+    """Return the data with its Internet checksum filled in.
+
+    Args:
+        data: A header or segment whose checksum field holds two zero bytes.
+        offset: Where that field begins.
+        pseudo: The pseudo_header(), if the protocol's checksum covers one.
+        zero: What to write if the checksum is 0. UDP needs 0xFFFF, because 0 there means "no checksum" (RFC 768).
+    """
     checksum = 0xFFFF - word_sum(pseudo + data)
-    field = (checksum or zero).to_bytes(2)
-    return data[:at] + field + data[at + 2 :]
+    if checksum == 0:
+        checksum = zero
+    return data[:offset] + checksum.to_bytes(2) + data[offset + 2 :]
 
 
 def word_sum(data: bytes) -> int:

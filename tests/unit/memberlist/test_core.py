@@ -54,23 +54,27 @@ from tests.support.memberlist.machine import KEY, STRANGER, VSN, Machine, X, Y
 M0 = Endpoint.of("10.0.0.0", 7946)
 
 
-def alive(name: str, number: int, incarnation: int = 1) -> Alive:
-    return Alive(incarnation, name, bytes([192, 0, 2, number]), 7946, b"", VSN)
+def alive(name: str, last_octet: int, incarnation: int = 1) -> Alive:
+    return Alive(incarnation, name, bytes([192, 0, 2, last_octet]), 7946, b"", VSN)
 
 
-def told(effects: list[Effect]) -> list[object]:
+def events_in(effects: list[Effect]) -> list[object]:
     return [effect.event for effect in effects if isinstance(effect, Notify)]
 
 
-RINGS = [{}, {"keyring": Keyring(KEY)}, {"keyring": Keyring(KEY), "label": b"blue"}, {"label": b"blue"}]
+def event_types(effects: list[Effect]) -> list[type]:
+    return [type(event) for event in events_in(effects)]
+
+
+KEYS_AND_LABELS = [{}, {"keyring": Keyring(KEY)}, {"keyring": Keyring(KEY), "label": b"blue"}, {"label": b"blue"}]
 
 
 # packets
 
 
-@pytest.mark.parametrize("ring", RINGS)
-def test_three_pings_in_one_packet_get_three_acks(ring: dict[str, Any]) -> None:
-    machine = Machine(**ring).knows("x")
+@pytest.mark.parametrize("settings", KEYS_AND_LABELS)
+def test_three_pings_in_one_packet_get_three_acks(settings: dict[str, Any]) -> None:
+    machine = Machine(**settings).knows("x")
     effects = machine.packet(Ping(1, "me"), Ping(2, ""), Ping(3, "me"))
     assert [machine.sent(effect) for effect in effects] == [(X, [Ack(1)]), (X, [Ack(2)]), (X, [Ack(3)])]
 
@@ -128,11 +132,11 @@ def test_unencrypted_relay_rejects_unknown_targets() -> None:
 
 def test_gossip_reaches_the_member_table() -> None:
     machine = Machine()
-    (joined,) = told(machine.packet(alive("x", 7)))
+    (joined,) = events_in(machine.packet(alive("x", 7)))
     assert isinstance(joined, Joined)
-    (suspected,) = told(machine.packet(Suspect(1, "x", "y")))
+    (suspected,) = events_in(machine.packet(Suspect(1, "x", "y")))
     assert isinstance(suspected, Suspected)
-    (left,) = told(machine.packet(Dead(1, "x", "y")))
+    (left,) = events_in(machine.packet(Dead(1, "x", "y")))
     assert isinstance(left, Left)
     assert machine.packet(UserMessage(b"serf's"), Nack(1)) == [Notify(MessageReceived(X, b"serf's"))]
 
@@ -147,7 +151,7 @@ def test_port_zero_means_the_local_port() -> None:
 def test_malformed_packets_are_counted_and_reports_throttled(data: bytes) -> None:
     machine = Machine()
     for now, reports in ((1.0, 1), (2.0, 0), (10.9, 0), (11.1, 1)):
-        assert [type(event) for event in told(machine.raw(data, source=STRANGER, now=now))] == [Rejected] * reports
+        assert event_types(machine.raw(data, source=STRANGER, now=now)) == [Rejected] * reports
     assert sum(machine.core.rejections.values()) == 4
 
 
@@ -157,7 +161,7 @@ def test_one_bad_part_does_not_spoil_the_others() -> None:
         [b"\x63", wire.encode(alive("x", 7)), wire.encode_compressed(lzw.compress(wire.encode(alive("y", 8))))]
     )
     effects = machine.raw(data + b"")
-    assert [type(event) for event in told(effects)] == [Rejected, Joined, Joined]
+    assert event_types(effects) == [Rejected, Joined, Joined]
 
 
 def test_a_packet_under_another_key_is_dropped() -> None:
@@ -165,7 +169,7 @@ def test_a_packet_under_another_key_is_dropped() -> None:
     foreign = packet.seal_packet(
         wire.encode(alive("x", 7)), Envelope(keyring=Keyring(b"z" * 32)), lambda: bytes(12), checksum=False
     )
-    assert [type(event) for event in told(machine.raw(foreign))] == [Rejected]
+    assert event_types(machine.raw(foreign)) == [Rejected]
     assert machine.core.rejections == {"AuthError": 1}
     assert len(machine.core.members) == 1
 
@@ -187,24 +191,29 @@ def test_gossip_stops_when_the_queue_is_empty() -> None:
 
 
 def test_gossip_reaches_recently_dead_but_not_left_members() -> None:
-    for message, now, hears in (
-        (Dead(1, "x", "y"), 20.0, True),
-        (Dead(1, "x", "y"), 31.1, False),
-        (Dead(1, "x", "x"), 2.0, False),
+    died_at = 1.0
+    gossip_to_dead_s = 30.0  # The default of the configuration.
+    for message, now, is_sent_gossip in (
+        (Dead(1, "x", "y"), died_at + gossip_to_dead_s - 0.1, True),
+        (Dead(1, "x", "y"), died_at + gossip_to_dead_s + 0.1, False),
+        (Dead(1, "x", "x"), died_at + 1, False),  # A member that declares itself dead has left.
     ):
         machine = Machine(gossip_interval_s=0.2)
         machine.packet(alive("x", 7))
-        machine.packet(message, now=1.0)
-        assert bool(machine.core.tick(now)) == hears
+        machine.packet(message, now=died_at)
+        assert bool(machine.core.tick(now)) == is_sent_gossip
 
 
 def test_checksum_depends_on_the_receivers_protocol_version() -> None:
-    for versions, first in ((VSN, 12), (bytes([1, 4, 2, 0, 0, 0]), 7)):
+    checksum_type = 12  # The first byte of a packet is its message type.
+    compound_type = 7
+    up_to_version_4 = bytes([1, 4, 2, 0, 0, 0])  # Checksums came with version 5.
+    for versions, message_type in ((VSN, checksum_type), (up_to_version_4, compound_type)):
         machine = Machine(gossip_interval_s=0.2)
         machine.packet(Alive(1, "x", X.address.packed, 7946, b"", versions))
         (effect,) = machine.core.tick(2.0)
         assert isinstance(effect, SendPacket)
-        assert effect.data[0] == first
+        assert effect.data[0] == message_type
 
 
 def test_packets_respect_the_size_limit() -> None:
@@ -244,7 +253,7 @@ def test_periodic_push_pull_picks_an_alive_member() -> None:
     row = NodeState("y", Y.address.packed, 7946, b"", 1, State.ALIVE, VSN)
     effects = machine.answer(stream, PushPull((row,)))
     assert effects[0] == CloseStream(stream)
-    assert [type(event) for event in told(effects)] == [Joined]
+    assert event_types(effects) == [Joined]
 
 
 def test_timers_keep_their_initial_phases() -> None:
@@ -259,9 +268,9 @@ def test_timers_keep_their_initial_phases() -> None:
 # streams
 
 
-@pytest.mark.parametrize("ring", RINGS)
-def test_join_exchanges_state_and_reports_success(ring: dict[str, Any]) -> None:
-    machine = Machine(**ring)
+@pytest.mark.parametrize("settings", KEYS_AND_LABELS)
+def test_join_exchanges_state_and_reports_success(settings: dict[str, Any]) -> None:
+    machine = Machine(**settings)
     stream, message = machine.dialled(machine.take(Join(77, X)))
     assert isinstance(message, PushPull)
     assert message.join
@@ -269,20 +278,20 @@ def test_join_exchanges_state_and_reports_success(ring: dict[str, Any]) -> None:
     effects = machine.answer(stream, PushPull((row,), join=True, user_state=b"serf's own"))
     assert effects[0] == CloseStream(stream)
     assert effects[-1] == JoinAnswered(77)
-    assert [type(event) for event in told(effects)] == [Joined, UserStateReceived]
-    assert told(effects)[1] == UserStateReceived(X, b"serf's own", join=True)
+    assert event_types(effects) == [Joined, UserStateReceived]
+    assert events_in(effects)[1] == UserStateReceived(X, b"serf's own", join=True)
 
 
-@pytest.mark.parametrize("ring", RINGS)
-def test_join_reply_has_the_state_before_the_merge(ring: dict[str, Any]) -> None:
-    machine = Machine(**ring)
+@pytest.mark.parametrize("settings", KEYS_AND_LABELS)
+def test_join_reply_has_the_state_before_the_merge(settings: dict[str, Any]) -> None:
+    machine = Machine(**settings)
     row = NodeState("x", X.address.packed, 7946, b"", 1, State.ALIVE, VSN)
     effects = machine.dial(PushPull((row,), join=True))
     reply = machine.replied(effects)
     assert isinstance(reply, PushPull)
     assert reply.join
     assert [entry.name for entry in reply.states] == ["me"]
-    assert [type(event) for event in told(effects)] == [Joined]
+    assert event_types(effects) == [Joined]
 
 
 @pytest.mark.parametrize(
@@ -322,7 +331,7 @@ def test_incompatible_versions_are_not_merged() -> None:
     assert "application protocol" in failed.reason
     effects = machine.dial(PushPull((serf,)))
     assert isinstance(machine.replied(effects), PushPull)
-    assert [type(event) for event in told(effects)] == [Rejected]
+    assert event_types(effects) == [Rejected]
     assert len(machine.core.members) == 1
 
 
@@ -330,7 +339,7 @@ def test_a_periodic_exchange_that_fails_is_reported_not_raised() -> None:
     machine = Machine(push_pull_interval_s=30.0)
     machine.packet(alive("x", 7))
     stream, _ = machine.dialled(machine.core.tick(31.0))
-    assert [type(event) for event in told(machine.answer(stream, ErrorReply("no")))] == [Rejected]
+    assert event_types(machine.answer(stream, ErrorReply("no"))) == [Rejected]
     stream, _ = machine.dialled(machine.core.tick(70.0))
     assert machine.take(StreamEnded(stream, Failure.TIMED_OUT)) == []
 
@@ -348,7 +357,7 @@ def test_error_reply_only_for_undecodable_stream_layers() -> None:
     machine.take(StreamAccepted(1, X))
     effects = machine.take(StreamReceived(1, wire.encode(Ping(1, "me"))))
     assert isinstance(machine.replied(effects), ErrorReply)
-    assert [type(event) for event in told(effects)] == [Rejected]
+    assert event_types(effects) == [Rejected]
     machine.take(StreamAccepted(2, X))
     assert machine.take(StreamReceived(2, b"\xf4\x03red"))[0] == CloseStream(2)
 
@@ -392,7 +401,7 @@ def test_a_member_that_answers_only_streams_is_not_suspected(answered: bool) -> 
     machine.take(StreamConnected(stream))
     machine.answer(stream, Ack(current.sequence if answered else current.sequence + 1))
     effects = machine.core.tick(current.deadline)
-    assert [type(event) for event in told(effects)] == ([] if answered else [Suspected])
+    assert event_types(effects) == ([] if answered else [Suspected])
 
 
 def test_refused_or_silent_tcp_ping_still_suspects() -> None:
@@ -404,7 +413,7 @@ def test_refused_or_silent_tcp_ping_still_suspects() -> None:
             machine.take(end)
         current = machine.core._prober.round
         assert current is not None
-        assert Suspected in [type(event) for event in told(machine.core.tick(current.deadline))]
+        assert Suspected in event_types(machine.core.tick(current.deadline))
 
 
 def test_send_failure_escalates_the_probe() -> None:
@@ -453,12 +462,14 @@ def test_new_metadata_is_gossiped() -> None:
 
 def test_sync_probes_sends_a_nearly_due_ping_with_the_ack() -> None:
     def ping(me: Machine, sequence: int, now: float) -> list[object]:
-        return [(to, [type(one) for one in said]) for to, said in map(me.sent, me.packet(Ping(sequence, "me"), now=now))]
+        return [
+            (to, [type(message) for message in said]) for to, said in map(me.sent, me.packet(Ping(sequence, "me"), now=now))
+        ]
 
     together = Machine(periodic=True, probe_interval_s=1.0, extensions=Extensions(sync_probes=True)).knows("x")
     due = together.core.wake_at()
     assert due is not None
-    assert [type(one) for _, said in map(together.sent, together.core.tick(due)) for one in said] == [Ping]
+    assert [type(message) for _, said in map(together.sent, together.core.tick(due)) for message in said] == [Ping]
     together.packet(Ack(together.core._prober.rounds[0].sequence), now=due)
     assert ping(together, 1, due + 0.4) == [(X, [Ack])]
     assert ping(together, 2, due + 0.6) == [(X, [Ack, Ping])]
