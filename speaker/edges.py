@@ -23,6 +23,7 @@ from metallb_py.telemetry.server import Authorize, Listeners, ProbeHandler, Tele
 from speaker import optional
 from speaker.bgp.sessions.probe import Connect, connect_by_tcp
 from speaker.gossip.hosts.host_sockets import OpenPings, PingSockets
+from speaker.health import boot_marker
 from speaker.health.datapath.probe_sockets import DataPathSockets, ProbeSockets
 from speaker.health.proxy_client import ProxyClient
 from speaker.layer2.host.link_reader import LinkReader, LinkSource
@@ -72,6 +73,7 @@ class Edges:
     links: LinkSource
     kernel: HostKernel
     uptime_s: Callable[[], float]
+    claim_first_start: Callable[[float], bool] = boot_marker.claim_first_start
 
     # Packet sockets.
     packet_socket: OpenSocket

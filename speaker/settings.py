@@ -22,6 +22,7 @@ from metallb_py.bootstrap.flags import Flag, FlagError, Parsed, parse
 from metallb_py.telemetry.tls import TlsError, TlsOptions, parse_tls_options
 from speaker.decide import interfaces
 from speaker.decide.failover_scope import Scope
+from speaker.decide.promises import PREEMPT_DELAY_S
 
 EXCLUDED_INTERFACES: Final = Path("/etc/metallb/excludel2.yaml")
 MEMBERLIST_OVERRIDES: Final = Path("/etc/metallb/memberlist/config.json")
@@ -131,6 +132,14 @@ FLAGS: Final = (
         help="Elect nodes as MetalLB does: no health checks or forwarding checks, and IPs move when a speaker restarts.",
     ),
     Flag(
+        name="preempt-delay",
+        env="METALLB_PREEMPT_DELAY",
+        default=PREEMPT_DELAY_S,
+        low=0,
+        high=3600,
+        help="Seconds that a node waits before it takes IPs back after a boot or repeated outages. 0 turns the wait off.",
+    ),
+    Flag(
         name="disable-stand-in",
         default=False,
         help="Never answer ARP and NDP for a speaker that is being replaced, nor ask for that: IPs then move in a rollout.",
@@ -221,6 +230,7 @@ class Settings(msgspec.Struct, frozen=True):
     node_health: bool = True
     stand_in: bool = True
     bgp_type: str = ""
+    preempt_delay_s: int = PREEMPT_DELAY_S
 
 
 class _ExcludeFile(msgspec.Struct, frozen=True, rename="camel"):
@@ -275,6 +285,7 @@ def read(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
         steering_probes=not parsed.boolean("disable-steering-probes"),
         node_health=not parsed.boolean("disable-node-health"),
         stand_in=not parsed.boolean("disable-stand-in"),
+        preempt_delay_s=parsed.integer("preempt-delay"),
         bgp_type=environment.get("METALLB_BGP_TYPE", ""),
     )
 

@@ -79,6 +79,7 @@ speaker:
   wanConfig: false
   nodeHealth:
     enabled: true
+  preemptDelay: 35
   standIn:
     enabled: true
   steeringProbes:

@@ -139,6 +139,8 @@ speaker:
   nodeHealth:
     # -- Move IPs away from nodes that cannot serve traffic.
     enabled: true
+  # -- Seconds that a node waits before it takes IPs back after a boot or repeated outages. 0 turns the wait off.
+  preemptDelay: 35
   standIn:
     # -- A peer answers ARP and NDP for a speaker that is being replaced. Turn it off if your switches drop such replies; IPs then move in a rollout.
     enabled: true

@@ -99,7 +99,8 @@ def _ours(*program: str) -> Callable[[Sequence[str], Sequence[str], Path], Comma
             raise ImageError(
                 f"unsupported command {list(command)}; the metallb-py image has {', '.join(OUR_COMMANDS)} and python3"
             )
-        return Command(argv, env={"PYTHONUNBUFFERED": "1"}, cwd=REPO_ROOT)
+        # The demo and the tests do not wait for a returning node, unless the Pod asks for that.
+        return Command(argv, env={"PYTHONUNBUFFERED": "1", "METALLB_PREEMPT_DELAY": "0"}, cwd=REPO_ROOT)
 
     return make
 

@@ -44,6 +44,8 @@ class Route(msgspec.Struct, frozen=True):
     """In ascending order, each once."""
     extended: tuple[int, ...] = ()
     prepended: int = 0
+    is_backup: bool = False
+    """Whether its ORIGIN is INCOMPLETE. A router then prefers any route that is otherwise equal (RFC 4271 section 9.1.2.2)."""
 
 
 def with_graceful_shutdown(route: Route) -> Route:

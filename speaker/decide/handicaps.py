@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from config.model import NodeName
 from speaker.decide import penalties, sharing
-from speaker.decide.health import Rules, Stopping
+from speaker.decide.health import UNKNOWN_END, Rules, Stopping
 from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
@@ -30,6 +30,8 @@ _TERMINATING_HANDICAP = 0.5
 """The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
 _MISSING_POD_HANDICAP = 0.25
 """The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
+_PREEMPT_DELAY_HANDICAP = 0.03125
+"""The most for a node that waits to take IPs back. It is the weakest tie-breaker, and less for a node whose wait ends sooner."""
 _MAY_SHUT_DOWN_HANDICAP = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is worse."""
 _DEGRADED_BESIDE_TERMINATING = 0.4375
@@ -45,6 +47,8 @@ def _handicaps(group: Group, world: World) -> Handicaps:
     handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
     for node in _nodes_that_may_shut_down(world.cluster):
         handicaps[node] += _MAY_SHUT_DOWN_HANDICAP
+    for node, delay in penalties.preempt_delays(world.cluster).items():
+        handicaps[node] += _PREEMPT_DELAY_HANDICAP * delay.ends_at / UNKNOWN_END
     local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
     if not local_services:
         return handicaps

@@ -49,6 +49,7 @@ class Rules(IntEnum):
     ROUTE_HANDOVER = 6
     ROUTED_SHARES = 7
     STOPPING = 8
+    PREEMPT_DELAY = 9
 
 
 class Steers(IntEnum):
@@ -226,6 +227,42 @@ class Restart(msgspec.Struct, frozen=True):
 NO_RESTART: Final = Restart()
 
 
+class PreemptState(IntEnum):
+    """The state of a node's preempt delay. health/preempt.py has the transitions."""
+
+    BOOTING = 1
+    DROPPED_OUT = 2
+    AFTER_BOOT = 3
+    AFTER_DROPOUTS = 4
+    WAIVED = 5
+
+
+UNKNOWN_END: Final = (1 << 32) - 1
+
+
+class PreemptDelay(msgspec.Struct, frozen=True, array_like=True):
+    """A node's wait before it takes IPs back. It is no fault, and only breaks ties between nodes that serve equally well."""
+
+    state: PreemptState
+    ends_at: int = UNKNOWN_END
+    """Unix time by the node's own clock. It orders the waiting nodes, and only that node ends its wait."""
+    covers_routes: bool = False
+    """Whether the routers have lost the node too. If they have not, a change of its routes would only break connections."""
+
+    @property
+    def follows_boot(self) -> bool:
+        """Whether the node has just booted, so that its Pods may not work yet."""
+        return self.state in {PreemptState.BOOTING, PreemptState.AFTER_BOOT}
+
+    def __str__(self) -> str:
+        return "preempt delay after a boot" if self.follows_boot else "preempt delay after repeated outages"
+
+
+def has_stayed(delay: PreemptDelay | None) -> bool:
+    """Return whether a node with this delay shows that the cluster has kept serving: it has stayed, or has met one that had."""
+    return delay is None or delay.state in {PreemptState.AFTER_BOOT, PreemptState.AFTER_DROPOUTS}
+
+
 class NodeHealth(msgspec.Struct, frozen=True):
     """What all speakers know of one node."""
 
@@ -245,6 +282,8 @@ class NodeHealth(msgspec.Struct, frozen=True):
     macs: Mapping[bytes, bytes] = {}
     """The MAC address of each probed IPv4 address, if the node has further interfaces. Linux answers ARP on all of them."""
     restart: Restart = NO_RESTART
+    preempt_delay: PreemptDelay | None = None
+    """None unless it is in effect."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -10,7 +10,7 @@ from config.model import Config, IPAddress, NodeName
 from config.networks import Network
 from speaker.decide import election
 from speaker.decide.election import Ineligible, Match
-from speaker.decide.health import ADDRESSES_MAX, Penalty
+from speaker.decide.health import ADDRESSES_MAX, Penalty, PreemptDelay
 from speaker.decide.world import Cluster, Service, World
 
 
@@ -57,8 +57,14 @@ def merely_degraded(services: Iterable[Service], world: World) -> set[NodeName]:
 
 
 def demoted(cluster: Cluster) -> frozenset[NodeName]:
-    """Return the nodes that may have a penalty for some Service."""
-    return frozenset(_faulty(cluster)).union(*partial_subnets(cluster).values())
+    """Return the nodes that may have a penalty for some Service, or have a preempt delay."""
+    return frozenset(_faulty(cluster)).union(preempt_delays(cluster), *partial_subnets(cluster).values())
+
+
+@lru_cache(maxsize=2)
+def preempt_delays(cluster: Cluster) -> Mapping[NodeName, PreemptDelay]:
+    """Return the nodes that wait before they take IPs back."""
+    return {node: health.preempt_delay for node, health in cluster.health.items() if health.preempt_delay is not None}
 
 
 def explain(services: Iterable[Service], world: World, node: NodeName) -> str:

@@ -82,6 +82,9 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     kept_in_maintenance: bool = False
     """Whether the winner is in maintenance, and announces only because no other node can."""
 
+    has_preempt_delay: bool = False
+    """Whether this node has been away, and waits to take IPs back."""
+
     @property
     def winner(self) -> NodeName | None:
         """The node that announces the Service, or None."""
@@ -163,6 +166,7 @@ def _elect_node(service: Service, match: Match, world: World) -> Decision:
         preferred=ranking.preferred,
         sticky_ips=group.first_ips if ranking.sticky else (),
         kept_in_maintenance=kept_in_maintenance,
+        has_preempt_delay=world.me in penalties.preempt_delays(world.cluster),
     )
 
 
@@ -231,6 +235,8 @@ def _loser_outcome(service: Service, group: Group, ranking_text: str, world: Wor
         faults = sharing.for_group(_own_faults, group, world)
         if faults:
             return _Outcome(Reason.NODE_UNHEALTHY, f"{faults}; {ranking_text}")
+        if delay := penalties.preempt_delays(world.cluster).get(world.me):
+            return _Outcome(Reason.LOST_ELECTION, f"{delay}; {ranking_text}")
     return _Outcome(Reason.LOST_ELECTION, ranking_text)
 
 

@@ -30,6 +30,11 @@ HANDOVER_WAIT_S: Final = 10.0
 READY_WAIT_S: Final = HANDOVER_WAIT_S - 3.0
 """How long the successor may wait until it is known to serve. With a last health check, it ends before the other gives up."""
 
+# A node's return costs nothing.
+
+PREEMPT_DELAY_S: Final = 35
+"""How long a booted node waits. A Pod that has dialed the API server before kube-proxy had rules hangs for 30 s, and may be ready."""
+
 # A dead node is found before Kubernetes finds it.
 
 KUBERNETES_NOTICES_S: Final = 60.0

@@ -105,6 +105,8 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
         own = health.get(node, NodeHealth())
         if node in served.lacking:
             return f"it has no ready endpoint of {served.lacking[node]}, which shares the IP"
+        if node not in fit and own.preempt_delay is not None:
+            return f"it is in its {own.preempt_delay}"
         if node not in fit:
             return "it is down, unhealthy, excluded or not selected"
         if own.steers is not Steers.READY:

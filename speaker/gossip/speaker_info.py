@@ -9,7 +9,7 @@ non-members are ignored.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
@@ -98,6 +98,8 @@ class SpeakerInfos:
         """The members when this speaker began to announce. A broadcast reaches only some, so their first message may come any time."""
         self.healed_partitions = 0
         """How often a member turned out to have been alive behind a partition."""
+        self.on_declared_dead: list[Callable[[NodeName], None]] = []
+        """Called with each member that turns out to have declared this speaker dead."""
         self.announcing = False
         """Whether any other speaker has said that it announces."""
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
@@ -126,6 +128,9 @@ class SpeakerInfos:
         self._peers.back_in_touch(info.node)
         had_lost_us = before is not None and self._peers.me in before.lost
         lost_us = self._peers.me in info.lost and not had_lost_us
+        if lost_us and before is not None:  # A member's first message may be about this speaker's predecessor.
+            for listener in self.on_declared_dead:
+                listener(info.node)
         newcomer = before is None and info.node not in self.present_at_start
         if info.announcing and (returns or lost_us or newcomer):
             self.healed_partitions += 1

@@ -31,9 +31,20 @@ _UNDAMPED: Final = frozenset({Check.NO_INTERFACE, Check.NODE_DRAINING, Check.KUB
 
 
 @dataclass(slots=True)
-class _Raised:
-    hold_down_s: float
+class HoldDown:
+    """The time for which a fault still counts after its end."""
+
+    length_s: float
     clears_at: float | None = None
+
+    def start(self, now: float) -> None:
+        """Start the timer, because the fault has ended."""
+        self.clears_at = now + self.length_s
+
+    def double(self, at_least_s: float) -> None:
+        """Lengthen the next hold-down, because the fault is back."""
+        doubled_s = min(2 * self.length_s, HOLD_DOWN_MAX_S)
+        self.length_s = max(doubled_s, at_least_s)
 
     def is_cleared(self, now: float) -> bool:
         """Return whether the fault is over, and its hold-down too."""
@@ -58,7 +69,7 @@ class Damper:
 
     def __init__(self) -> None:
         self._raises_at: dict[Fault, float] = {}
-        self._raised: dict[Fault, _Raised] = {}
+        self._raised: dict[Fault, HoldDown] = {}
         self._was_cut_off = False
 
     def update(
@@ -87,18 +98,17 @@ class Damper:
 
         due = [fault for fault, at in self._raises_at.items() if at <= now]
         for fault in due:
-            raised = self._raised.setdefault(fault, _Raised(HOLD_DOWN_S))
+            raised = self._raised.setdefault(fault, HoldDown(HOLD_DOWN_S))
             if raised.is_cleared(now):  # It is back soon after its hold-down.
-                doubled_s = max(2 * raised.hold_down_s, HOLD_DOWN_S)
-                raised.hold_down_s = min(doubled_s, HOLD_DOWN_MAX_S)
+                raised.double(at_least_s=HOLD_DOWN_S)
             if fault.check in _UNDAMPED or fault in everywhere:
-                raised.hold_down_s = 0.0
+                raised.length_s = 0.0
             raised.clears_at = None
 
         published = []
         for fault, raised in self._raised.items():
             if raised.clears_at is None and fault not in failing:
-                raised.clears_at = now + raised.hold_down_s
+                raised.start(now)
             if not raised.is_cleared(now):
                 is_held_down = raised.clears_at is not None
                 published.append(replace(fault, recovering=True) if is_held_down else fault)

@@ -84,6 +84,11 @@ class OwnLink:
         """Whether the link keeps failing."""
         return self._flaps.state is FlapState.FLAPPING
 
+    @property
+    def router_is_silent(self) -> bool:
+        """Whether all witnesses have been silent for longer than a pause."""
+        return self._log.silent_since is not None
+
     # When to ask the witnesses
 
     def start_watching(self, now: float) -> None:

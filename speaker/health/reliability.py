@@ -21,7 +21,7 @@ from speaker.health.flapping import Flaps, FlapState
 from speaker.health.impairments import Impairment, ImpairmentKind
 from speaker.health.local import is_live
 from speaker.health.messages import LinkQuery, LinkReport, Message
-from speaker.health.own_link import OwnLink
+from speaker.health.own_link import OwnLink, WitnessPace
 from speaker.health.ping_loss import PingLoss
 from speaker.health.witness_requests import WitnessRequests
 
@@ -42,6 +42,9 @@ class Reliability:
         self, exchange: HealthExchange, open_sockets: Callable[[], DataPathSockets], on_change: Callable[[], None]
     ) -> None:
         self.impairments: Mapping[ImpairmentKind, Impairment] = {}
+        self.memberlist_has_carrier = True
+        self.listeners: list[Callable[[], None]] = []
+        """Called after each change of the link or the members, and after each round of requests to the witnesses."""
         self._exchange = exchange
         self._membership = exchange.membership
         self._on_change = on_change
@@ -67,6 +70,12 @@ class Reliability:
         """Whether other nodes would serve clients better."""
         return any(impairment.ranks_last for impairment in self.impairments.values())
 
+    @property
+    def router_is_silent(self) -> bool:
+        """Whether the witnesses are being asked, and none answers."""
+        is_asking = self._own_link.pace(self._loop.time()) is not WitnessPace.RESTING
+        return is_asking and self._own_link.router_is_silent
+
     def follow(self, world: World, own: Mapping[InterfaceAddress, Link]) -> None:
         """Update the routers to probe and the carrier state from a snapshot. `own` has this node's address in each subnet."""
         networks = witnesses.client_networks(world, own)
@@ -79,7 +88,8 @@ class Reliability:
         # Another interface's carrier has a check of its own, for just its IPs.
         client_links = {network.link.name for network in networks}
         clients_are_spared = bool(client_links) and client_links.isdisjoint(dead_links)
-        has_carrier = self._memberlist_link not in dead_links or clients_are_spared
+        self.memberlist_has_carrier = self._memberlist_link not in dead_links
+        has_carrier = self.memberlist_has_carrier or clients_are_spared
         self._own_link.set_carrier(self._loop.time(), has_carrier=has_carrier, patience_s=self._membership.patience_s)
         self._update()
 
@@ -153,6 +163,8 @@ class Reliability:
         if current != self.impairments:
             self.impairments = current
             self._on_change()
+        for listener in self.listeners:
+            listener()
 
     def _silence_counts(self, now: float) -> bool:
         """Return whether unanswered requests to the routers count as an outage of this node's link.

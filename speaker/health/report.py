@@ -24,7 +24,22 @@ from msgspec.structs import replace
 
 from config.model import InterfaceAddress, NodeName
 from speaker.decide.evidence import Evidence
-from speaker.decide.health import IGNORED, BgpRestart, Check, Fault, Health, NodeHealth, Restart, Rules, Steers, Stopping
+from speaker.decide.health import (
+    IGNORED,
+    BgpRestart,
+    Check,
+    Fault,
+    Health,
+    NodeHealth,
+    PreemptDelay,
+    PreemptState,
+    Restart,
+    Rules,
+    Steers,
+    Stopping,
+    agreed_rules,
+    has_stayed,
+)
 
 SIZE_MAX: Final = 480
 """memberlist allows 512 bytes, including its own marker."""
@@ -79,6 +94,7 @@ class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     stopping: Stopping = Stopping.NO
     sessions: SessionRecord | None = None
     """None without BGP, and if the speaker or its stand-in is of release 0.9 or older."""
+    preempt_delay: PreemptDelay | None = None
 
     def __post_init__(self) -> None:
         for address in self.addresses:
@@ -148,7 +164,21 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Hea
             health[node] = _with_predecessor(health[node], last_report)
         else:
             health[node] = _between_speakers(last_report, stand_in, uses_kube_proxy=uses_kube_proxy)
+    for node in _exempt_from_preempt_delay(health):
+        health[node] = replace(health[node], preempt_delay=None)
     return health
+
+
+def _exempt_from_preempt_delay(health: Health) -> list[NodeName]:
+    """Return the nodes that publish a preempt delay which is not in effect. A speaker that is still alone keeps its own."""
+    delays = {node: own.preempt_delay for node, own in health.items() if own.preempt_delay is not None}
+    if not delays:
+        return []
+    some_have_stayed = any(has_stayed(own.preempt_delay) for own in health.values())
+    all_were_away = len(health) > 1 and not some_have_stayed
+    if all_were_away or agreed_rules(health) < Rules.PREEMPT_DELAY:
+        return list(delays)
+    return [node for node, delay in delays.items() if delay.state is PreemptState.WAIVED]
 
 
 def _health_of(report: HealthReport, *, uses_kube_proxy: bool) -> NodeHealth:
@@ -172,6 +202,7 @@ def _health_of(report: HealthReport, *, uses_kube_proxy: bool) -> NodeHealth:
         evidence=report.evidence,
         macs=report.macs,
         restart=restart,
+        preempt_delay=report.preempt_delay,
     )
 
 
@@ -196,7 +227,9 @@ def _with_predecessor(health: NodeHealth, last_report: HealthReport) -> NodeHeal
         steers = max(health.steers, last_report.steers)
     bgp = _bgp_restart(had_all_sessions=_had_all_sessions(last_report), opens_sessions=health.restart.opens_sessions)
     restart = replace(health.restart, bgp=bgp)
-    return replace(health, faults=tuple(faults), steers=steers, restart=restart)
+    # The new speaker joins before it knows that it is a replacement, and not the first after a boot.
+    delay = health.preempt_delay if last_report.stopping is Stopping.MAY_SHUT_DOWN else last_report.preempt_delay
+    return replace(health, faults=tuple(faults), steers=steers, restart=restart, preempt_delay=delay)
 
 
 def _had_all_sessions(last_report: HealthReport) -> bool:

@@ -28,7 +28,9 @@ from speaker.gossip.sticky import StickyTable
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
 from speaker.health.from_api import ApiMembership
+from speaker.health.kube_proxy import LATE_STARTUP_S
 from speaker.health.monitor import HealthMonitor
+from speaker.health.preempt_runner import PreemptRunner
 from speaker.inputs.stores import (
     internal_ips,
     other_speakers,
@@ -74,6 +76,7 @@ class MembershipSubsystem(Follower):
         self.hosts = self._new_hosts()
         self.exchange = self._new_exchange()
         self.checks = self._new_checks()
+        self._preempt = self._new_preempt_runner()
         self._from_api = self._new_api_membership()
         self.source: SpeakerSource = self.exchange or self.memberlist or self._from_api or NoMembership()
         self.health = HealthMonitor(
@@ -149,6 +152,15 @@ class MembershipSubsystem(Follower):
         self.exchange.membership.prerequisites += [checks.proxy_known, checks.carrier_known]
         return checks
 
+    def _new_preempt_runner(self) -> PreemptRunner | None:
+        delay_s = self._context.settings.preempt_delay_s
+        if self.exchange is None or self.checks is None or not delay_s:
+            return None
+        edges = self._context.edges
+        uptime_s = edges.uptime_s()
+        has_just_booted = uptime_s < LATE_STARTUP_S and edges.claim_first_start(uptime_s)
+        return PreemptRunner(self.exchange, self.checks.reliability, delay_s, has_just_booted=has_just_booted)
+
     def _new_api_membership(self) -> ApiMembership | None:
         """Return the membership that is derived from Pods and Nodes; None unless node health runs without memberlist."""
         settings = self._context.settings
@@ -160,6 +172,8 @@ class MembershipSubsystem(Follower):
         """Update this node's health."""
         with self._context.failures.isolate(f"Node {self._context.me}", "checking its health"):
             self.health.sync(bgp_sessions=bgp_sessions)
+            if self._preempt is not None:
+                self._preempt.update()
 
     def _follow_snapshot(self, world: World) -> None:
         if self.memberlist is not None:

@@ -32,7 +32,7 @@ the {{ $component }} ({{ $component }}.enabled)
 {{- $containers := list }}
 {{- range $pod.spec.containers }}{{ $containers = append $containers .name }}{{ end }}
 
-{{- /* --lease-duration comes and goes with the standby, which is named below. */}}
+{{- /* --lease-duration comes and goes with the standby, which is named below. Without --preempt-delay, its default applies. */}}
 {{- $byFlag := dict
       "--fast-failover" "fast failover (recommended.enabled or fastFailover.enabled)"
       "--fast-failover-scope=All" "fast failover behind an ingress controller (recommended.enabled or fastFailover.scope)"
@@ -41,6 +41,7 @@ the {{ $component }} ({{ $component }}.enabled)
       "--ignore-exclude-lb" "announcing from excluded nodes (speaker.ignoreExcludeLB)"
       "--gratuitous-arp-interval" "repeated gratuitous ARP (speaker.gratuitousARPInterval)"
       "--lb-class" (printf "the load balancer class of the %s (loadBalancerClass)" $container.name)
+      "--preempt-delay" ""
       "--lease-duration" "" }}
 {{- range $args }}
   {{- $flag := hasKey $byFlag . | ternary . (splitList "=" . | first) }}

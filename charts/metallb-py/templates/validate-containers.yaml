@@ -15,6 +15,9 @@
   {{- if not (regexMatch "^[0-9]+$" (toString $speaker.gratuitousARPInterval)) }}
     {{- fail "speaker.gratuitousARPInterval: use a number of seconds, such as 60" }}
   {{- end }}
+  {{- if or (not (regexMatch "^[0-9]+$" (toString $speaker.preemptDelay))) (gt (int $speaker.preemptDelay) 3600) }}
+    {{- fail "speaker.preemptDelay: use a number of seconds from 0 to 3600, such as 35" }}
+  {{- end }}
 {{- end }}
 
 {{- /* These flags need permissions, probes or ports that only their value sets up. */}}

@@ -45,6 +45,7 @@ def _route(prefix: Prefix, offer_counts: Mapping[Offer, int], peering: Peering) 
         communities=tuple(sorted(communities)),
         extended=(link_bandwidth(endpoints, peering.neighbor),) if endpoints else (),
         prepended=prepended,
+        is_backup=all(offer.is_backup for offer in accepted),
     )
 
 

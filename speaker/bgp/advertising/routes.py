@@ -25,6 +25,7 @@ from speaker.bgp.advertising.service_options import requested_communities
 from speaker.bgp.model import Family, Prefix
 from speaker.bgp.peers.neighbors import RESERVED_AS, Peering
 from speaker.decide.election import Ineligible, valid_addresses
+from speaker.decide.penalties import preempt_delays
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
@@ -46,6 +47,8 @@ class Offer(msgspec.Struct, frozen=True):
     """The number of endpoints on this node if the route is weighted for ECMP, else 0."""
     prepended: int = 0
     """How many times to prepend our ASN to the AS_PATH."""
+    is_backup: bool = False
+    """Whether a router should use the route only if it has no other."""
 
     def is_for(self, peer: PeerName) -> bool:
         """Return whether the BGPAdvertisement includes this peer."""
@@ -108,11 +111,12 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
 
     service_communities, problems = requested_communities(service, advertisements, cluster.config)
     endpoints = service.ready_nodes.get(me, 0) if service.policy is TrafficPolicy.LOCAL else 0
+    is_backup = _offers_backup_routes(cluster, me)
     offers: dict[Offer, None] = {}
     for advertisement in advertisements:
         for address in valid_addresses(service, cluster):
             offer = _offer(advertisement, address, service_communities[advertisement.name], endpoints)
-            offers[offer] = None
+            offers[replace(offer, is_backup=is_backup)] = None
 
     names = ", ".join(advertisement.name for advertisement in advertisements)
     prefixes = format_prefixes(offer.prefix for offer in offers)
@@ -125,6 +129,12 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
         withdrawn=withdrawn or NO_WITHDRAWALS,
         kept_in_maintenance=me in service.kept_by,
     )
+
+
+def _offers_backup_routes(cluster: Cluster, me: NodeName) -> bool:
+    """Return whether this node is in its preempt delay. It keeps its routes, so that a router can fall back to them at once."""
+    delay = preempt_delays(cluster).get(me)
+    return delay is not None and delay.covers_routes
 
 
 def _limited_to(advertisements: Iterable[BgpAdvertisement], peers: frozenset[PeerName]) -> tuple[BgpAdvertisement, ...]:

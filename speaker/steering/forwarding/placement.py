@@ -92,6 +92,7 @@ class Placement:
         winner = decision.winner
         if winner is None:
             return
+        has_failed = decision.reason is Reason.NODE_UNHEALTHY or decision.has_preempt_delay
         waits = winner == self._me and decision.announce is None
         for address in decision.addresses:
             if winner == self._me and not phase.has_plan:
@@ -100,7 +101,7 @@ class Placement:
             if waits:  # The IP is still where it was.
                 continue
             if phase.follows_moves and address not in with_shares:
-                self._move_whole(address, winner, now, after_own_fault=decision.reason is Reason.NODE_UNHEALTHY)
+                self._move_whole(address, winner, now, after_own_fault=has_failed)
             self.owners.set_owner(address, winner, now)
 
     def _move_whole(self, address: IPAddress, owner: NodeName, now: float, *, after_own_fault: bool = False) -> None:

@@ -94,12 +94,18 @@ class Node(Host):
         self.watch_stalls = 0
         """How many reasons there are for its speaker's watches to deliver nothing."""
         self.in_maintenance = False
+        self._last_start: tuple[int, str] | None = None
         self._world = world
         self._processes: list[Process] = []
 
     @property
     def is_up(self) -> bool:
         return self.powered and not self.kubelet.shutting_down
+
+    def claim_first_start(self, pod_name: str) -> bool:
+        is_first = self._last_start != (self.boots, pod_name)
+        self._last_start = (self.boots, pod_name)
+        return is_first
 
     def start_process(self, name: str) -> Process:
         process = Process(self._world, f"{self.name} {name}")

@@ -150,7 +150,9 @@ class _ExaBgp:
     def _handle_for(self, neighbor: _Neighbor, command: str) -> None:
         ips = [ip_address(text) for text in re.findall(r"(\S+)/(?:32|128)\b", command)]
         if command.startswith("announce attributes"):
-            message = "drain" if GRACEFUL_SHUTDOWN in command else "announce"
+            message = "backup" if "origin incomplete" in command else "announce"
+            if GRACEFUL_SHUTDOWN in command:
+                message = "drain"
             neighbor.routes |= dict.fromkeys(ips, message)
             self._send(neighbor, message, ips)
         elif command.startswith("withdraw"):

@@ -24,7 +24,9 @@ UPDATE_S: Final = 0.03
 """From the speaker's command until the router forwards by it."""
 TICK_S: Final = 0.2
 
-Message = Literal["announce", "drain", "withdraw", "end-of-rib", "cease", "close"]
+Message = Literal["announce", "backup", "drain", "withdraw", "end-of-rib", "cease", "close"]
+_PREFERENCE: Final = {"announce": 2, "backup": 1, "drain": 0}
+"""A backup route has the ORIGIN INCOMPLETE, which counts after the LOCAL_PREF of a graceful shutdown."""
 
 
 @dataclass(eq=False)
@@ -40,9 +42,9 @@ class Session:
 
 @dataclass
 class _Routes:
-    """The routes from one node, with whether each is preferred. It is not while it is being drained."""
+    """The routes from one node, with how much each is preferred."""
 
-    preferred: dict[IPAddress, bool] = field(default_factory=dict)
+    preferred: dict[IPAddress, int] = field(default_factory=dict)
     stale: set[IPAddress] = field(default_factory=set)
     stale_until: float | None = None
 
@@ -108,8 +110,8 @@ class Router:
         routes = self._routes[node]
         routes.stale.difference_update(ips)
         match message:
-            case "announce" | "drain":
-                routes.preferred |= dict.fromkeys(ips, message == "announce")
+            case "announce" | "backup" | "drain":
+                routes.preferred |= dict.fromkeys(ips, _PREFERENCE[message])
             case "withdraw":
                 for ip in ips:
                     routes.preferred.pop(ip, None)
@@ -133,15 +135,15 @@ class Router:
         self._update_forwarding()
 
     def _update_forwarding(self) -> None:
-        offers: dict[IPAddress, dict[Node, bool]] = {}
+        offers: dict[IPAddress, dict[Node, int]] = {}
         for node, routes in self._routes.items():
             for ip, preferred in routes.preferred.items():
                 offers.setdefault(ip, {})[node] = preferred
         before = self.next_hops
         self.next_hops = {}
         for ip, offered in offers.items():
-            best = [node for node, preferred in offered.items() if preferred]
-            self.next_hops[ip] = best or list(offered)
+            best = max(offered.values())
+            self.next_hops[ip] = [node for node, preferred in offered.items() if preferred == best]
         for ip in sorted(before.keys() | offers.keys(), key=int):
             if before.get(ip) != self.next_hops.get(ip):
                 self._world.note(self.peer.name, f"routes {ip} to {self.next_hops.get(ip, 'nobody')}")

@@ -70,6 +70,9 @@ spec:
         {{- if ne (int $values.returnPath.table) 4700 }}
         - --return-path-table={{ int $values.returnPath.table }}
         {{- end }}
+        {{- if ne (int $values.preemptDelay) 35 }}
+        - --preempt-delay={{ int $values.preemptDelay }}
+        {{- end }}
         {{- if not $values.standIn.enabled }}
         - --disable-stand-in
         {{- end }}

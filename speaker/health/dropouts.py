@@ -1,0 +1,78 @@
+"""Tells whether this node has dropped out, or the others have. Pure.
+
+In a partition, each side declares the other dead. So that alone is a dropout only for a node that has missed nobody, because it
+was frozen. Any other node also needs evidence against its own link: lost carrier, or a silent router while it is in the minority.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import Final
+
+from config.model import NodeName
+from speaker.decide.peer_table import PeerTable, SpeakerState
+from speaker.decide.promises import ANSWER_S
+
+MISSED_S: Final = 30.0
+"""For this long, a missed member, router or session belongs to the present outage."""
+
+
+class Dropouts:
+    """The evidence of this node's dropouts. Call update() after a change of the members or the link."""
+
+    def __init__(self, peers: PeerTable) -> None:
+        self.is_away = False
+        """Whether this node's link has failed for so long that the others have taken its IPs."""
+        self._peers = peers
+        self._missed_at: dict[NodeName, float] = {}
+        self._link_failed_until = -math.inf
+        self._router_silent_at = -math.inf
+        self._session_lost_at = -math.inf
+        self._sessions_down: frozenset[int] = frozenset()
+
+    def on_member_missed(self, node: NodeName, now: float) -> None:
+        """Record that a member is suspected or dead, or was so until now."""
+        self._missed_at[node] = now
+
+    def update(self, now: float, *, has_carrier: bool, router_is_silent: bool, hears_nobody: bool) -> None:
+        """Follow the link that memberlist uses, and the routers."""
+        self._missed_at = {node: at for node, at in self._missed_at.items() if now < at + MISSED_S}
+        states = [self._peers[node].speaker for node in self._missed_at]
+        dead_count = states.count(SpeakerState.DEAD)
+        member_count = len(self._peers.names)
+        reached_count = 1 if hears_nobody else member_count - states.count(SpeakerState.SUSPECTED)
+        is_in_minority = 2 * reached_count < member_count + dead_count
+
+        if router_is_silent:
+            self._router_silent_at = now
+        link_fails = not has_carrier or (router_is_silent and is_in_minority)
+        if link_fails:
+            self._link_failed_until = math.inf
+        else:
+            self._link_failed_until = min(self._link_failed_until, now)
+
+        if link_fails and dead_count:
+            self.is_away = True
+        elif not link_fails and self._peers.members:
+            self.is_away = False
+
+    def follow_sessions(self, down: Collection[int], now: float) -> None:
+        """Record the BGP sessions that are not established."""
+        if not self._sessions_down.issuperset(down):
+            self._session_lost_at = now
+        self._sessions_down = frozenset(down)
+
+    def has_lost_session(self, now: float) -> bool:
+        """Return whether a BGP session has ended lately."""
+        return now < self._session_lost_at + MISSED_S
+
+    def has_missed_router(self, now: float) -> bool:
+        """Return whether the routers have been silent lately."""
+        return now < self._router_silent_at + MISSED_S
+
+    def is_dropout(self, declared_dead_by: NodeName, now: float) -> bool:
+        """Return whether it is this node's fault that a member has declared it dead."""
+        link_has_failed = now < self._link_failed_until + ANSWER_S
+        was_mutual = now < self._missed_at.get(declared_dead_by, -math.inf) + MISSED_S
+        return link_has_failed or not was_mutual

@@ -1,0 +1,126 @@
+"""Runs this node's preempt delay (preempt.py), and publishes it in the health report."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Final
+
+from config.model import NodeName
+from memberlist import effects
+from memberlist.effects import MemberEvent
+from metallb_py.kernel.timer import Timer
+from metallb_py.telemetry.log import get_logger
+from speaker.decide.health import UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
+from speaker.health.boot import STARTING
+from speaker.health.damping import HOLD_DOWN_MAX_S
+from speaker.health.dropouts import Dropouts
+from speaker.health.exchange import HealthExchange
+from speaker.health.preempt import PreemptTimer
+from speaker.health.reliability import Reliability
+
+_AWAY_POLL_S: Final = 1.0
+
+
+class PreemptRunner:
+    """Feeds the PreemptTimer with the node's boot and dropouts. Call update() with each snapshot."""
+
+    def __init__(self, exchange: HealthExchange, link: Reliability, delay_s: float, *, has_just_booted: bool) -> None:
+        self._exchange = exchange
+        self._membership = exchange.membership
+        self._link = link
+        self._longest_s = max(delay_s, HOLD_DOWN_MAX_S)
+        self._now = asyncio.get_running_loop().time
+        self._delay = PreemptTimer(delay_s, has_just_booted=has_just_booted)
+        self._dropouts = Dropouts(self._membership.peers)
+        self._covers_routes = has_just_booted
+        self._knows_predecessor = False
+        self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
+        self._timer = Timer(self.update)
+        self._membership.listeners.append(self._on_event)
+        self._membership.on_declared_dead.append(self._on_declared_dead)
+        link.listeners.append(self.update)
+        self._publish()
+
+    def _on_event(self, event: MemberEvent) -> None:
+        match event:
+            case effects.Suspected() | effects.Refuted() | effects.Left(cause=effects.Cause.FAILED):
+                self._dropouts.on_member_missed(NodeName(event.member.name), self._now())
+            case effects.Joined(member=member) if member.name in self._membership.peers.out_of_touch():
+                self._dropouts.on_member_missed(NodeName(member.name), self._now())
+
+    def _on_declared_dead(self, by: NodeName) -> None:
+        now = self._now()
+        if self._dropouts.is_dropout(by, now):
+            self._delay.on_dropout(now)
+            # Not from within memberlist, but before the reconcile loop announces this node's old IPs again.
+            asyncio.get_running_loop().call_soon(self.update)
+
+    def update(self) -> None:
+        """Follow the members, the link and the time."""
+        now = self._now()
+        self._resume_predecessor(now)
+        self._dropouts.update(
+            now,
+            has_carrier=self._link.memberlist_has_carrier,
+            router_is_silent=self._link.router_is_silent,
+            hears_nobody=self._membership.is_cut_off(now),
+        )
+        if self._dropouts.is_away:
+            self._delay.on_dropout(now)
+        others_stayed = any(has_stayed(other.preempt_delay) for other in self._exchange.others())
+        self._delay.update(now, is_ready=self._is_ready(), others_stayed=others_stayed)
+        self._follow_routers(now)
+        self._publish()
+        self._timer.set(now + _AWAY_POLL_S if self._dropouts.is_away else self._delay.wake_at)
+
+    def _follow_routers(self, now: float) -> None:
+        """Extend the delay to BGP routes if the routers have lost this node. A silent router may have lost all nodes alike."""
+        own = self._exchange.reports[self._exchange.me]
+        self._dropouts.follow_sessions(own.peers_down if own else (), now)
+        state = self._delay.state
+        if state in {None, PreemptState.WAIVED}:
+            self._covers_routes = False
+        elif self._dropouts.has_lost_session(now):
+            self._covers_routes = True
+        elif state is PreemptState.AFTER_DROPOUTS:
+            self._covers_routes |= self._dropouts.has_missed_router(now)
+
+    def _is_ready(self) -> bool:
+        speakers = self._exchange.speakers
+        own = speakers.health.get(self._exchange.me)
+        waits_for_proxy = own is not None and STARTING in own.faults
+        return not speakers.join_wait and not waits_for_proxy
+
+    def _resume_predecessor(self, now: float) -> None:
+        """Take over the delay in the last report of a replaced speaker, once its stand-in has passed that on."""
+        last_report = self._exchange.predecessor
+        if self._knows_predecessor or last_report is None or last_report.stopping is Stopping.MAY_SHUT_DOWN:
+            return
+        self._knows_predecessor = True
+        last = last_report.preempt_delay
+        if last is None:
+            self._delay.resume(None, math.inf)
+        elif last.ends_at != UNKNOWN_END:
+            left_s = min(last.ends_at - time.time(), self._longest_s)  # The clock may have been set back.
+            self._delay.resume(last.state, now + left_s)
+            self._covers_routes = last.covers_routes
+
+    def _publish(self) -> None:
+        state = self._delay.state
+        ends_at = self._delay.ends_at
+        if (state, ends_at, self._covers_routes) == self._published:
+            return
+        self._published = (state, ends_at, self._covers_routes)
+        log = get_logger("health")
+        if state is None:
+            delay = None
+            log.info("preempt_delay_ended")
+        elif ends_at == math.inf:
+            delay = PreemptDelay(state, UNKNOWN_END, self._covers_routes)
+        else:
+            left_s = ends_at - self._now()
+            delay = PreemptDelay(state, round(time.time() + left_s), self._covers_routes)
+            log.info("preempt_delay", state=state.name.lower(), seconds=round(left_s))
+        self._exchange.update(preempt_delay=delay)
