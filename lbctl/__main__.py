@@ -8,12 +8,13 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.commands import HIDDEN, SUBCOMMANDS, build_parser
 from lbctl.commands.leading_flags import for_completion, subcommand_first
-from lbctl.options import EXIT_ERROR, EXIT_OK, CommandError
+from lbctl.options import EXIT_ERROR, EXIT_OK, CommandError, cluster_flags
+from lbctl.output import advice
 from lbctl.output.terminal import guarded
 from metallb_py.bootstrap.fast_imports import importing
 from metallb_py.kube.access import CredentialsError
@@ -26,8 +27,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         if isinstance(stream, io.TextIOWrapper):  # Object fields may hold characters that the terminal cannot encode.
             stream.reconfigure(errors="backslashreplace")
     arguments = subcommand_first(sys.argv[1:] if argv is None else argv)
+    with ExitStack() as until_exit:
+        return _run(arguments, until_exit, own_process=argv is None)
+
+
+def _run(arguments: list[str], until_exit: ExitStack, *, own_process: bool) -> int:
     try:
-        status = _dispatch(arguments, own_process=argv is None)
+        status = _dispatch(arguments, until_exit, own_process=own_process)
         sys.stdout.flush()
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
@@ -47,7 +53,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return status
     command = " ".join(["lbctl", *arguments[:1]])
     with guarded():
-        print(sanitize(f"{command}: {message}", MESSAGE_MAX), file=sys.stderr)
+        print(advice.qualified(sanitize(f"{command}: {message}", MESSAGE_MAX)), file=sys.stderr)
     return status
 
 
@@ -69,7 +75,7 @@ def _complete() -> None:
     argcomplete.autocomplete(build_parser(words[:1]))
 
 
-def _dispatch(arguments: list[str], *, own_process: bool) -> int:
+def _dispatch(arguments: list[str], until_exit: ExitStack, *, own_process: bool) -> int:
     if "_ARGCOMPLETE" in os.environ:
         _complete()
     if arguments in ([], ["-h"], ["--help"], ["help"]):
@@ -86,6 +92,7 @@ def _dispatch(arguments: list[str], *, own_process: bool) -> int:
     with importing() if own_process else nullcontext():  # It changes the state of the whole process.
         parser = build_parser([name])
     options = parser.parse_args(arguments)
+    until_exit.enter_context(advice.for_cluster(cluster_flags(options)))  # An error's message may advise a command too.
     with guarded():  # Not the parser, which has colours of its own since Python 3.14.
         status: int = options.run(options)
     return status

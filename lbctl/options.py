@@ -41,6 +41,9 @@ _USER_FLAGS: Final = {
     "as_group": "as-groups",
 }
 """Attribute of the parsed options → the kubeconfig field that it overrides."""
+_REPEATED_FLAGS: Final = (
+    "kubeconfig", "context", "cluster", "user", "server", "certificate-authority", "tls-server-name", "client-certificate", "client-key",
+)  # fmt: skip
 
 
 class CommandError(Exception):
@@ -164,6 +167,16 @@ def overrides(options: argparse.Namespace) -> Overrides:
         return fields
 
     return Overrides(options.context, options.cluster, options.user, given(_CLUSTER_FLAGS), given(_USER_FLAGS))
+
+
+def cluster_flags(options: argparse.Namespace) -> dict[str, str]:
+    """Return the given flags that choose a cluster and a login, for advised commands. A token is a secret, and is left out."""
+    flags = {}
+    for name in _REPEATED_FLAGS:
+        value = getattr(options, name.replace("-", "_"), None)
+        if value:
+            flags[f"--{name}"] = value
+    return flags
 
 
 def credentials(options: argparse.Namespace) -> Credentials:

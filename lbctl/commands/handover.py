@@ -265,7 +265,7 @@ def _step(old: objects.Service | None) -> str:
 
 def _annotate_command(key: ServiceKey, change: str) -> str:
     namespace, _, name = key.partition("/")
-    return f"kubectl annotate --overwrite service {name} -n {namespace} {change}"
+    return f"`kubectl annotate --overwrite service {name} -n {namespace} {change}`"
 
 
 def _join_ips(ips: tuple[str, ...]) -> str:

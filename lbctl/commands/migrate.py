@@ -30,8 +30,10 @@ from lbctl.options import (
     CommandError,
     add_connection_flags,
     add_output_flag,
+    cluster_flags,
     credentials,
 )
+from lbctl.output.advice import qualified
 from lbctl.output.formats import format_data, format_line
 from lbctl.output.terminal import progress
 
@@ -130,8 +132,9 @@ def _plan(options: argparse.Namespace) -> int:
 
 
 def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace) -> Iterator[Upgrade]:
-    flags = {"--kubeconfig": options.kubeconfig, "--context": options.context, "--server": options.server}
-    connection = {flag: value for flag, value in flags.items() if value}
+    connection = cluster_flags(options)
+    if options.cluster:  # Helm has no such flag.
+        connection["--server"] = credentials(options).access.server
     repository = options.image_repository
     for release in migration.releases:
         plain = upgrade(release, namespace=namespace, repository=repository, switches=migration.switches, connection=connection)
@@ -160,7 +163,7 @@ def _print(migration: Plan, upgrades: Sequence[Upgrade], status: int) -> None:
     elif status == EXIT_ERROR:
         print(INCOMPLETE)
     for release in upgrades:
-        print(*(sanitize(line, LINE_MAX) for line in release.lines()), sep="\n  ")
+        print(*(qualified(sanitize(line, LINE_MAX)) for line in release.lines()), sep="\n  ")
 
 
 def _data(migration: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], status: int) -> object:

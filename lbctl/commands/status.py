@@ -84,7 +84,7 @@ def _print(state: Overview, *, wide: bool) -> None:
     first = shown[0]
     if sys.stdout.isatty():
         print(format_message(f"{first.code}: {first.remedy}"))
-        print("Run `lbctl doctor` for more checks, and the fix for each problem.")
+        print(format_message("Run `lbctl doctor` for more checks, and the fix for each problem."))
     else:
         print(f"Run `lbctl explain {first.code}` for the cause and the fix.")
 

@@ -10,6 +10,7 @@ import jinja2
 
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.dashboard.view import View
+from lbctl.output.advice import qualified
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,4 +44,4 @@ def _template() -> jinja2.Template:
 
 def page(view: View, freshness: Freshness) -> str:
     """Return the page as HTML."""
-    return _template().render(view=view, freshness=freshness)
+    return _template().render(view=view, freshness=freshness, qualified=qualified)

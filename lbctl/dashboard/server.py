@@ -10,6 +10,7 @@ import contextlib
 import hmac
 import threading
 import time
+from contextvars import copy_context
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Final
@@ -40,6 +41,7 @@ class DashboardServer(ThreadingHTTPServer):
     def __init__(self, port: int, token: str) -> None:
         super().__init__(("127.0.0.1", port), _Handler)
         self.token = token
+        self._context = copy_context()  # It has the user's choice of cluster, which a request's thread would not inherit.
         self._lock = threading.Lock()
         self._view: View | None = None
         self._revision = 0
@@ -86,7 +88,7 @@ class DashboardServer(ThreadingHTTPServer):
             return ASSETS[name], asset(name)
         if name or current is None:
             return None
-        return "text/html", page(current, freshness)
+        return "text/html", self._context.copy().run(page, current, freshness)
 
 
 class _Handler(BaseHTTPRequestHandler):

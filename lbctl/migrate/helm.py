@@ -15,6 +15,7 @@ from lbctl.gitops.releases import OUR_CHART, Release, Tool, find
 from lbctl.migrate.frr_k8s import Handover
 from lbctl.migrate.installed import FRR, FRR_K8S, NATIVE, Component, Version, components, parse_version
 from lbctl.migrate.steps import GUIDE, Section, Step, step
+from lbctl.output.advice import words_for
 
 CHART: Final = f"charts/{OUR_CHART}"
 INSTALL_GUIDE: Final = "docs/how-to/install.md"
@@ -23,8 +24,6 @@ CONFIRMED_STEPS: Final = ("frr-configuration", "bgp-outage", "pruning")
 """The prerequisites that this value accepts, as it does in the chart."""
 RELEASE_NAME: Final = "meta.helm.sh/release-name"
 FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
-HELM_FLAGS: Final = {"--kubeconfig": "--kubeconfig", "--context": "--kube-context", "--server": "--kube-apiserver"}
-"""Helm's names for the flags of kubectl and lbctl."""
 FRR_BY_DEFAULT: Final = (0, 13, 10)
 FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
@@ -153,7 +152,7 @@ def upgrade(
     if release.tool is Tool.HELM:
         # Without --wait, which fails the release while a node is down.
         common = ["--namespace", namespace]
-        common += (f"{HELM_FLAGS[flag]}={value}" for flag, value in connection.items())
+        common += words_for("helm", connection)
         sets = []
         for key, value in values.items():
             sets += ["--set", f"{key}={_text(value)}"]
@@ -165,7 +164,7 @@ def upgrade(
 
 def node_by_node(plain: Upgrade, speakers: Component, connection: Mapping[str, str]) -> Upgrade:
     """Return the upgrade with the steps that take over the BGP sessions of these speakers' frr-k8s."""
-    flags = [f"{flag}={value}" for flag, value in connection.items()]
+    flags = words_for("kubectl", connection)
     handover = Handover(plain.name, plain.namespace, plain.tool, speakers.external_frr_k8s, flags)
     command = shlex.join(plain.command) or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
     rollback = shlex.join(plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
@@ -190,7 +189,7 @@ def _chart_arguments(release: Release) -> list[str]:
 
 def _notes(release: Release, repository: str) -> Iterator[str]:
     if not release.name:
-        yield "Name and namespace are assumed: see helm list -A. Under Argo CD, add the value naming: metallb instead."
+        yield "Name and namespace are assumed: see `helm list -A`. Under Argo CD, add the value naming: metallb instead."
     elif not release.namespace:
         yield "The namespace is assumed, because these files do not set it. To change it, pass --namespace."
     if not repository and not at(release.values, "image.repository", ""):

@@ -312,5 +312,5 @@ def _taints(node: Object) -> Iterator[Step]:
     if untolerated := sorted(repelling - TOLERATED_TAINTS):
         ref = reference(node)
         text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
-        remedy = f"lbctl maintenance start {shlex.quote(ref.name)}, if it must not announce"
+        remedy = f"`lbctl maintenance start {shlex.quote(ref.name)}`, if it must not announce"
         yield step(Section.AFTER, ref, "spec.taints", text, remedy)

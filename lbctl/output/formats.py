@@ -14,6 +14,7 @@ from typing import Any, Final
 import yaml
 
 from config.text import MESSAGE_MAX, escape, sanitize
+from lbctl.output.advice import qualified
 
 LAST_COLUMN_MIN: Final = 24
 """The width that a table's last column gets, as far as the others can shrink."""
@@ -46,7 +47,8 @@ def format_message(text: str, indent: str = "  ", longest: int = MESSAGE_MAX) ->
 
 
 def format_line(text: str, indent: str = "  ") -> str:
-    """Return a line unchanged for a pipe, and escaped and wrapped for a terminal."""
+    """Return a line whose commands name the user's cluster. For a terminal, it is escaped and wrapped."""
+    text = qualified(text)
     columns = _columns()
     return wrap(escape(text), columns, indent) if columns else text
 
@@ -92,7 +94,7 @@ def format_table(headers: Sequence[str], rows: Iterable[Sequence[object]], *, wi
 
 
 def _escaped(row: Sequence[object]) -> tuple[str, ...]:
-    return tuple(sanitize(str(value), MESSAGE_MAX) for value in row)
+    return tuple(qualified(sanitize(str(value), MESSAGE_MAX)) for value in row)
 
 
 def _narrowest(column: Sequence[str]) -> int:
@@ -187,4 +189,4 @@ def _plain(value: Any) -> Any:
         return [_plain(member) for member in value]
     if value is None or isinstance(value, (bool, int, float)):
         return value
-    return str(value)
+    return qualified(str(value))

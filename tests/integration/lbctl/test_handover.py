@@ -96,7 +96,7 @@ async def test_owner_of_one_service_gets_instructions_for_the_other(
     request = "kubectl annotate --overwrite service web -n shop lb.metallb-py.io/take-over-from=default/old"
     assert (
         said(capsys)
-        == f"no permission to patch shop/web. The transfer starts when someone with that permission runs: {request}"
+        == f"no permission to patch shop/web. The transfer starts when someone with that permission runs: `{request}`"
     )
     await cluster.client.patch(
         SERVICES, "web", {"metadata": {"annotations": {TAKE_OVER_FROM: "default/old"}}}, namespace="shop"

@@ -109,7 +109,7 @@ async def test_a_rollout_that_a_node_stalls_ends_the_wait_with_the_remedy(cluste
     assert await run_status(cluster, "--wait", "--timeout=120") == 1
     last_line = capsys.readouterr().err.splitlines()[-1]
     assert last_line.startswith("lbctl status: LB155: ")
-    assert "kubectl patch daemonset/speaker" in last_line
+    assert f"kubectl --kubeconfig={cluster.server.kubeconfig} patch daemonset/speaker" in last_line
 
 
 async def test_a_reader_waits_for_the_pods_and_is_told_so(cluster, capsys):
