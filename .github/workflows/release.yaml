@@ -7,11 +7,29 @@ on:
 permissions: {contents: read}
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+    - uses: actions/checkout@v6
+      with: {persist-credentials: false}
+    - name: Compare the tag with the version
+      run: |
+        version=$(python3 -c 'from tools.release.product import product; print(product().version)')
+        if [ "$GITHUB_REF_NAME" != "v$version" ]; then
+          echo "::error::The tag is $GITHUB_REF_NAME, but pyproject.toml has version $version. Correct it, or push the tag v$version."
+          exit 1
+        fi
+
   test:
-    uses: ./.github/workflows/test-all.yaml
+    needs: version
+    uses: ./.github/workflows/test.yaml
+
+  workstations:
+    needs: version
+    uses: ./.github/workflows/workstations.yaml
 
   build:
-    needs: test
+    needs: [test, workstations]
     runs-on: ubuntu-24.04
     container: debian:12  # Its packages are the image's.
     outputs: {image: "${{ steps.image.outputs.name }}"}
@@ -63,3 +81,9 @@ jobs:
         cosign sign-blob --yes --bundle dist/SHA256SUMS.bundle dist/SHA256SUMS
     - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes dist/*
       env: {GH_TOKEN: "${{ github.token }}"}
+    - name: Check that nodes can pull without a login
+      run: |
+        for package in "$IMAGE" "${IMAGE%/*}/charts/metallb-py:${GITHUB_REF_NAME#v}"; do
+          skopeo inspect --raw --no-creds "docker://$package" >/dev/null ||
+            echo "::warning::$package cannot be pulled without a login. Make the package public in its settings."
+        done

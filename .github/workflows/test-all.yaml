@@ -1,10 +1,9 @@
-# Runs `make test-all` every week, because new releases of dependencies can break it, and before a release.
+# Runs `make test-all` every week, because new releases of dependencies can break it.
 name: test-all
 on:
   schedule:
   - cron: "17 3 * * 1"
   workflow_dispatch:
-  workflow_call:
 permissions: {contents: read}
 
 jobs:

@@ -1,9 +1,10 @@
-# Runs the jobs of `make test` and `make test-system` in parallel, for pull requests and for main.
+# Runs the jobs of `make test` and `make test-system` in parallel, for pull requests, for main, and before a release.
 name: test
 on:
   pull_request:
   push:
     branches: [main]
+  workflow_call:
 permissions: {contents: read}
 
 jobs:

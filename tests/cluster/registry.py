@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -25,12 +26,30 @@ REGISTRY = "localhost:5000"
 BASE_IMAGE = "docker.io/library/debian:12-slim"
 
 
+def own_sources(folder: Path, suite: str) -> list[Path]:
+    """Return the distribution's files of apt sources. The image would lack the keys of third parties."""
+    sources = [path for pattern in ("*.list", "*.sources") for path in folder.rglob(pattern)]
+    with_updates = [path for path in sources if re.search(rf"(?m)^[^#\n]*{suite}-(updates|security)", path.read_text())]
+    return with_updates or sources
+
+
+def mirror_lists(sources: Sequence[Path]) -> set[Path]:
+    """Return the local lists of mirrors that these apt sources name, as those of GitHub's runners do."""
+    text = "\n".join(source.read_text() for source in sources)
+    return set(map(Path, re.findall(r"(?m)^[^#\n]*mirror\+file:(\S+)", text)))
+
+
 def base_image() -> Path:
     """Return a stand-in for BASE_IMAGE: the essential packages and apt, with the host's package sources and local CAs."""
 
     def bootstrap(folder: Path) -> None:
-        sources = [path for pattern in ("*.list", "*.sources") for path in Path("/etc/apt").rglob(pattern)]
+        sources = own_sources(Path("/etc/apt"), suite)
         options = ["--quiet", "--variant=apt", "--customize-hook=copy-in /usr/local/share/ca-certificates /usr/local/share"]
+        for mirror_list in mirror_lists(sources):
+            options += [
+                f'--customize-hook=mkdir -p "$1"{mirror_list.parent}',
+                f"--customize-hook=upload {mirror_list} {mirror_list}",
+            ]
         with host_network():
             subprocess.run(["unshare", "--mount", "mmdebstrap", *options, suite, folder / "base.tar", *sources], check=True)
 
