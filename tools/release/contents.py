@@ -40,7 +40,8 @@ def contents(architecture: str, cache: Path) -> Contents:
     ours = f"{sys.version_info.major}.{sys.version_info.minor}"
     if python != ours:
         raise SystemExit(
-            f"the package sources have Python {python}, but this is {ours}: run it with the distribution's own python3"
+            f"the package sources have Python {python}, but this is {ours}: run it with the distribution's own python3, "
+            "or build the Containerfile if that is older than 3.11"
         )
     libraries = wheels.wheels(architecture, python, cache / architecture)
     library_layer: Tree = {}

@@ -1,6 +1,7 @@
 """The image's system layer, from Debian or Ubuntu packages: Python, setpriv, nft and conntrack; no shell or package manager.
 
 apt resolves, downloads and verifies the packages for any architecture, using the host's sources and private state directories.
+A third-party source neither replaces a package of the distribution, nor fails the build.
 Maintainer scripts do not run; system() creates the files that they would.
 """
 
@@ -8,8 +9,10 @@ from __future__ import annotations
 
 import io
 import os
+import platform
 import re
 import subprocess
+import sys
 import tarfile
 import time
 from collections.abc import Mapping
@@ -18,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from tools.release import elf
+from tools.release.distribution import Distribution
 from tools.release.files import DIRECTORY, File, Tree, cached_dir, file_lock
 
 WANTED: Final = (
@@ -68,14 +72,18 @@ class Package:
 
 def packages(architecture: str, folder: Path, *, sources: Path | None = None) -> dict[Package, Tree]:
     """Return the current packages and their files. `sources` is a directory that replaces the host's apt sources."""
-    with file_lock(folder, "apt"):
-        environment = os.environ | {"APT_CONFIG": str(_apt_configuration(architecture, folder, sources)), "LC_ALL": "C"}
-        stamp = folder / "read"  # Its mtime is that of the package lists, which are reused for an hour so that builds agree.
-        lists_are_fresh = stamp.exists() and time.time() - stamp.stat().st_mtime <= LISTS_MAX_AGE_S
-        if not lists_are_fresh:
-            _run("apt-get", "update", "--quiet=2", environment=environment)
-            stamp.touch()
-        plan = _run("apt-get", "install", "--simulate", "--quiet", *WANTED, environment=environment).decode()
+    distribution = Distribution.of(platform.freedesktop_os_release())
+    try:
+        environment, plan = resolve(distribution, architecture, folder, sources)
+    except SystemExit as error:
+        if sources:
+            raise
+        # A mirror may be gone, or lack the architecture, as Ubuntu's do.
+        sys.stderr.write(f"{error}\nUsing the servers of {distribution.origin} instead of this machine's apt sources.\n")
+        official = folder / "official" / "sources"
+        official.mkdir(parents=True, exist_ok=True)
+        (official / "official.list").write_text(distribution.official_sources(architecture), encoding="utf-8")
+        environment, plan = resolve(distribution, architecture, official.parent, official)
     # A line of the plan is like "Inst libc6:arm64 (2.36-9 Debian:12/stable [arm64])".
     line_by_package: dict[str, str] = {}
     for line in plan.splitlines():
@@ -92,6 +100,35 @@ def packages(architecture: str, folder: Path, *, sources: Path | None = None) ->
     archives = cached_dir(folder, "archives", cache_key, download)
     available = {_package(archive): _files(archive) for archive in sorted(archives.glob("*.deb"))}
     return _with_libraries(available)
+
+
+def resolve(distribution: Distribution, architecture: str, folder: Path, sources: Path | None) -> tuple[dict[str, str], str]:
+    """Return the environment in which to run apt, and its plan to install WANTED.
+
+    Raises:
+        SystemExit: these sources do not provide the packages, or their security updates.
+    """
+    with file_lock(folder, "apt"):
+        configuration = _apt_configuration(distribution, architecture, folder, sources)
+        environment = os.environ | {"APT_CONFIG": str(configuration), "LC_ALL": "C"}
+        stamp = folder / "read"  # Its mtime is that of the package lists, which are reused for an hour so that builds agree.
+        lists_are_fresh = stamp.exists() and time.time() - stamp.stat().st_mtime <= LISTS_MAX_AGE_S
+        if not lists_are_fresh:
+            _update_lists(distribution, environment)
+        plan = _run("apt-get", "install", "--simulate", "--quiet", *WANTED, environment=environment).decode()
+        if not lists_are_fresh:
+            stamp.touch()
+    return environment, plan
+
+
+def _update_lists(distribution: Distribution, environment: Mapping[str, str]) -> None:
+    """Read the sources that work. Only the security updates must, because a plan would succeed without them."""
+    try:
+        _run("apt-get", "update", "--quiet=2", environment=environment)
+    except SystemExit as error:
+        if distribution.security_suite in str(error):
+            raise
+        sys.stderr.write(f"{error}\nGoing on with the other apt sources.\n")
 
 
 def _may_be_needed(name: str) -> bool:
@@ -116,16 +153,20 @@ def _with_libraries(available: Mapping[Package, Tree]) -> dict[Package, Tree]:
     return {package: files for package, files in available.items() if package in chosen}
 
 
-def _apt_configuration(architecture: str, folder: Path, sources: Path | None) -> Path:
+def _apt_configuration(distribution: Distribution, architecture: str, folder: Path, sources: Path | None) -> Path:
     """Write an apt configuration with the host's sources and keys, and an empty set of installed packages."""
-    for name in ("lists/partial", "cache/archives/partial"):
+    for name in ("lists/partial", "cache/archives/partial", "preferences.d"):
         (folder / name).mkdir(parents=True, exist_ok=True)
     (folder / "status").touch()
+    (folder / "preferences").write_text(distribution.preferences(), encoding="utf-8")
     file = folder / "apt.conf"
     settings = {
         "Dir::State::lists": folder / "lists",
         "Dir::State::status": folder / "status",
         "Dir::Cache": folder / "cache",
+        "Dir::Etc::preferences": folder / "preferences",
+        "Dir::Etc::preferencesparts": folder / "preferences.d",
+        "Acquire::Languages": "none",
         "APT::Architecture": architecture,
         "APT::Architectures": architecture,
         "APT::Install-Recommends": "false",
