@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import shutil
 from typing import Final
 
@@ -22,7 +23,12 @@ def find(wanted: str, purpose: str, alternative: str = "") -> str:
         if result.returncode == 0:
             return engine
         reasons.append(f"{engine} does not work: {shell.complaint(result)}")
+    remedy = "Install Podman (`sudo apt-get install podman uidmap`), or start Docker."
+    if platform.system() == "Darwin":
+        remedy = (
+            "Start Docker Desktop, or run `podman machine start`; a first time, `brew install podman && podman machine init`."
+        )
     raise DeployError(
         f"a container engine is needed {purpose}, but {', and '.join(reasons)}",
-        f"Install Podman (`apt-get install podman uidmap`), or start Docker. {alternative}".strip(),
+        f"{remedy} {alternative}".strip(),
     )

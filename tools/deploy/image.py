@@ -5,7 +5,9 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import re
 import shutil
+import sys
 import tarfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +23,8 @@ BUILD_NAME: Final = f"{LOCAL_REPOSITORY}:unnamed-build"
 OWN_BUILDER: Final = "apt"
 """The builder of `make image`. It has caches, and needs no base image or emulation, but it needs Debian or Ubuntu."""
 BUILDERS: Final = (OWN_BUILDER, *engine.ENGINES)
+CONTENT_TAG: Final = re.compile(r"v[\w.]+-[0-9a-f]{12}")
+"""The form of content_tag(). An image with another tag is the user's own."""
 FILES_WITH_THE_NAME: Final = frozenset({"index.json", "manifest.json"})
 
 
@@ -40,9 +44,18 @@ class Image:
 
 def choose_builder(wanted: str) -> str:
     """Return one of BUILDERS."""
-    if wanted == OWN_BUILDER or (not wanted and shutil.which("apt-get")):
+    if wanted == OWN_BUILDER or (not wanted and _runs_debians_python()):
         return OWN_BUILDER
     return engine.find(wanted, "to build the image")
+
+
+def _runs_debians_python() -> bool:
+    """Return whether this Python has the version that apt would put into the image, whose bytecode it must compile."""
+    if not shutil.which("apt-get"):
+        return False
+    policy = shell.attempt(["env", "LC_ALL=C", "apt-cache", "policy", "python3-minimal"]).stdout
+    offered = re.search(r"Candidate: 3\.(\d+)", policy)
+    return offered is None or int(offered[1]) == sys.version_info.minor  # Without package lists, the build finds out.
 
 
 def build(builder: str, architectures: Sequence[str]) -> Image:
@@ -74,7 +87,7 @@ def _build_with_apt(architecture: str) -> None:
             shell.WORK,
         ],
         f"the build for {architecture} failed",
-        "It needs your apt sources and PyPI. BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
+        "It needs your distribution's mirror and PyPI. BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
         timeout_s=shell.TRANSFER_TIMEOUT_S,
     )
 
@@ -82,13 +95,15 @@ def _build_with_apt(architecture: str) -> None:
 def _build_with_engine(program: str, architecture: str, archive: Path) -> None:
     failure = f"the build for {architecture} failed"
     remedy = "It needs Docker Hub, Debian's mirrors and PyPI. For another architecture, Docker also needs qemu-user-static."
-    base_flags = []
+    build_command = [program, "build", "-f", "Containerfile"]
     if program == "podman":  # With this machine's base image, named by its ID, another architecture needs no emulation.
         command = [program, "build", "--quiet", "--target", "base", "."]
         base = shell.output(command, failure, remedy, timeout_s=shell.TRANSFER_TIMEOUT_S).strip()
-        base_flags = ["--build-arg", f"BASE={base}"]
+        build_command += ["--build-arg", f"BASE={base}"]
+    else:  # An attestation makes the image a manifest list, which `docker manifest create` refuses. Old versions lack the flag.
+        build_command = ["env", "BUILDX_NO_DEFAULT_ATTESTATIONS=1", *build_command]
     shell.run(
-        [program, "build", "-f", "Containerfile", *base_flags, "--platform", f"linux/{architecture}", "-t", BUILD_NAME, "."],
+        [*build_command, "--platform", f"linux/{architecture}", "-t", BUILD_NAME, "."],
         failure,
         remedy,
         timeout_s=shell.TRANSFER_TIMEOUT_S,

@@ -25,6 +25,7 @@ class Node:
     runtime: str
     provider_id: str
     minikube_profile: str
+    is_microk8s: bool = False
 
 
 def parse(document: Document) -> Node:
@@ -43,6 +44,7 @@ def parse(document: Document) -> Node:
         runtime=info.get("containerRuntimeVersion", ""),
         provider_id=document.get("spec", {}).get("providerID", ""),
         minikube_profile=document["metadata"].get("labels", {}).get("minikube.k8s.io/name", ""),
+        is_microk8s="microk8s.io/cluster" in document["metadata"].get("labels", {}),
     )
 
 

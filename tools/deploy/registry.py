@@ -89,7 +89,7 @@ def _require_answer(host: str) -> None:
     reasons: list[str] = []
     for scheme in ("https", "http"):
         url = f"{scheme}://{host}/v2/"
-        shell.say(f"Asking {url}")
+        shell.detail(f"Asking {url}")
         try:
             opener.open(url, timeout=CONNECT_TIMEOUT_S).close()
         except urllib.error.HTTPError as answer:

@@ -1,17 +1,21 @@
-"""Copies the image by SSH into containerd on each node, also that of k3s or RKE2."""
+"""Copies the image by SSH into containerd on each node, also that of k3s, RKE2, k0s or MicroK8s."""
 
 from __future__ import annotations
 
+import getpass
+import re
+import subprocess
+import warnings
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
-from itertools import pairwise
+from dataclasses import dataclass, field, replace
+from itertools import compress, pairwise
 from pathlib import Path
 from shutil import which
 from typing import Final
 
 from tools.deploy import nodes, shell, subnets
-from tools.deploy.image import LOCAL_REPOSITORY, Image
+from tools.deploy.image import CONTENT_TAG, LOCAL_REPOSITORY, Image
 from tools.deploy.nodes import Node
 from tools.deploy.shell import DeployError
 
@@ -20,6 +24,13 @@ SSH: Final = ("ssh", "-oBatchMode=yes", "-oConnectTimeout=10", "-oServerAliveInt
 SSH_FAILED: Final = 255
 INTRODUCE: Final = f"id -u; uname -n; PATH=$PATH:/usr/sbin:/sbin {' '.join(subnets.LIST_ADDRESSES)}"
 AT_ONCE: Final = 32
+PIN: Final = "io.cri-containerd.pinned"
+"""The label that exempts an image from the kubelet's garbage collection. No registry could bring ours back."""
+WANTS_PASSWORD: Final = re.compile(
+    r"(password|authentication) is required|incorrect password|authentication failed", re.IGNORECASE
+)
+"""What sudo and sudo-rs say if the password is missing or wrong."""
+PASSWORD_TRIES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,20 +45,61 @@ class Host:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """The way into a node's containerd."""
+    """The way into a node's containerd. `password` is for sudo, if that wants one."""
 
     node: Node
     host: Host
+    password: str | None = field(default=None, repr=False)
 
     def ctr(self, arguments: str) -> shell.Command:
         """Return the command that runs ctr on the node."""
-        program = "ctr"
-        if "+k3s" in self.node.kubelet_version:
-            program = '"$(command -v k3s)" ctr'  # It is in /usr/local/bin, which sudo does not search everywhere.
-        elif "+rke2" in self.node.kubelet_version:
-            program = "/var/lib/rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock"
-        sudo = "" if self.host.is_root else "sudo -n "
-        return [*SSH, self.host.destination, f"{sudo}{program} --namespace k8s.io {arguments}"]
+        if self.host.is_root:
+            sudo = ""
+        elif self.password is None:
+            sudo = "LC_ALL=C sudo -n "
+        else:
+            sudo = "LC_ALL=C sudo -k -S -p '' "  # With -k it always reads the password, which ctr must not get.
+        return [*SSH, self.host.destination, f"{sudo}{_ctr_of(self.node)} --namespace k8s.io {arguments}"]
+
+    def attempt(self, arguments: str, archive: Path | None = None) -> subprocess.CompletedProcess[str]:
+        """Run ctr with `archive` as its input. The password goes before that, and is in no command line or file."""
+        command = self.ctr(arguments)
+        timeout_s = shell.TRANSFER_TIMEOUT_S if archive else shell.QUERY_TIMEOUT_S
+        if self.password is None:
+            return shell.attempt(command, stdin=archive, timeout_s=timeout_s)
+        feed = f"{self.password}\n".encode()
+        if archive:
+            feed += archive.read_bytes()
+        return shell.attempt(command, feed=feed, timeout_s=timeout_s)
+
+    def output(self, arguments: str, purpose: str, archive: Path | None = None) -> str:
+        """Return the output of ctr; raise DeployError if it fails."""
+        result = self.attempt(arguments, archive)
+        if result.returncode:
+            raise DeployError(
+                f"cannot {purpose} on {self.host.destination}: {shell.complaint(result)}",
+                "Check that the node is up, and has free disk space.",
+                result.args,
+            )
+        return result.stdout
+
+
+def _ctr_of(node: Node) -> str:
+    """Return the shell words for the ctr that reaches the kubelet's containerd. Docker's may run beside it."""
+    if "+k3s" in node.kubelet_version:
+        return f"{_located('k3s')} ctr"
+    if "+k0s" in node.kubelet_version:
+        return f"{_located('k0s')} ctr"
+    if "+rke2" in node.kubelet_version:
+        return "/var/lib/rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock"
+    if node.is_microk8s:
+        return f"{_located('microk8s')} ctr"
+    return _located("ctr")
+
+
+def _located(program: str) -> str:
+    """Return a shell word for a program's path. Neither sudo nor SSH searches these folders on every system."""
+    return f'"$(PATH=$PATH:/usr/local/bin:/snap/bin; command -v {program} || echo {program})"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,22 +111,43 @@ class Ssh:
     pull_remedy: str = "Every node that runs a Pod must be in NODES, and the value image.pullPolicy must not be Always."
 
     def deliver(self, image: Image) -> None:
-        """Import the image on every node."""
+        """Import and pin the image on every node."""
         name = f"{self.repository}:{image.tag}"
         archives = {architecture: image.archive(architecture, name) for architecture in image.archives}
         with ThreadPoolExecutor(AT_ONCE) as threads:
-            imports = [threads.submit(_import, login, archives[login.node.architecture]) for login in self.logins]
+            imports = [threads.submit(_import, login, name, archives[login.node.architecture]) for login in self.logins]
         for finished in imports:
             finished.result()
 
+    def keep_builds(self, new_tag: str, previous_tag: str) -> None:
+        """Pin the build that a rollback needs, and leave all but these two to the kubelet's garbage collection."""
+        if new_tag == previous_tag:
+            return  # A repeated run: the build before this one stays pinned.
+        with ThreadPoolExecutor(AT_ONCE) as threads:
+            changes = [threads.submit(self._pin_only, login, {new_tag, previous_tag}) for login in self.logins]
+        for finished in changes:
+            finished.result()
 
-def _import(login: Login, archive: Path) -> None:
-    result = shell.attempt(login.ctr("images import -"), stdin=archive, timeout_s=shell.TRANSFER_TIMEOUT_S)
-    if result.returncode:
-        raise DeployError(
-            f"cannot import the image on {login.host.destination}: {shell.complaint(result)}",
-            "Check that the node is up, and has free disk space.",
-        )
+    def _pin_only(self, login: Login, tags: Collection[str]) -> None:
+        for row in login.output("images list", "list the images").splitlines():
+            name, _, details = row.partition(" ")
+            repository, _, tag = name.rpartition(":")
+            if repository != self.repository:
+                continue
+            is_pinned = f"{PIN}=pinned" in details
+            if tag in tags and not is_pinned:
+                _pin(login, name)
+            elif tag not in tags and is_pinned and CONTENT_TAG.fullmatch(tag):
+                login.output(f"images label {name} {PIN}=", "unpin an old image")
+
+
+def _import(login: Login, name: str, archive: Path) -> None:
+    login.output("images import -", "import the image", archive)
+    _pin(login, name)
+
+
+def _pin(login: Login, name: str) -> None:
+    login.output(f"images label {name} {PIN}=pinned", "pin the image")
 
 
 def prepare(destinations: Sequence[str], wanted: Sequence[Node], skipped: Collection[str]) -> Ssh:
@@ -91,8 +164,10 @@ def prepare(destinations: Sequence[str], wanted: Sequence[Node], skipped: Collec
     with ThreadPoolExecutor(AT_ONCE) as threads:
         hosts = list(threads.map(_visit, to_visit))
         logins = matched(hosts, wanted, skipped)
-        list(threads.map(_require_containerd, logins))
-    return Ssh(logins)
+        accepted = list(threads.map(_is_accepted, logins))
+    ready = list(compress(logins, accepted))
+    locked = [login for login in logins if login not in ready]
+    return Ssh([*ready, *_with_passwords(locked)])
 
 
 def _visit(destination: str) -> Host:
@@ -143,10 +218,48 @@ def _node_of(host: Host, candidates: Sequence[Node]) -> Node | None:
     return next((node for node in candidates if node.name == host.name.lower()), None)
 
 
-def _require_containerd(login: Login) -> None:
-    shell.output(
-        login.ctr("version"),
-        f"cannot reach containerd on {login.host.destination}",
-        "Log in as root, as in NODES=root@HOST, or as a user whose sudo needs no password. "
+def _is_accepted(login: Login) -> bool:
+    """Return True if containerd answers, and False if sudo wants another password. Raise DeployError for all else."""
+    result = login.attempt("version")
+    if result.returncode == 0:
+        return True
+    if WANTS_PASSWORD.search(result.stderr):
+        return False
+    raise DeployError(
+        f"cannot reach containerd on {login.host.destination}: {shell.complaint(result)}",
+        "Log in as root, as in NODES=root@HOST, or as a user who may use sudo. "
         "If the node has no ctr for its containerd, use REGISTRY=… instead.",
+        result.args,
     )
+
+
+def _with_passwords(locked: Sequence[Login]) -> list[Login]:
+    """Return the logins with sudo's passwords. Hosts are tried in turn, so that a typo counts against only one account."""
+    unlocked: list[Login] = []
+    for position, login in enumerate(locked):
+        if unlocked:
+            with_last_password = replace(login, password=unlocked[-1].password)
+            if _is_accepted(with_last_password):
+                unlocked.append(with_last_password)
+                continue
+        unlocked.append(_with_typed_password(login, locked[position + 1 :]))
+    return unlocked
+
+
+def _with_typed_password(login: Login, later: Sequence[Login]) -> Login:
+    destination = login.host.destination
+    reuse = " (also tried on the next nodes)" if later else ""
+    for _ in range(PASSWORD_TRIES):
+        try:
+            with warnings.catch_warnings(action="error", category=getpass.GetPassWarning):  # Never read one with echo.
+                password = getpass.getpass(f"Password for sudo on {destination}{reuse}: ")
+        except (getpass.GetPassWarning, EOFError):
+            raise DeployError(
+                f"sudo on {destination} needs a password, and none was typed",
+                "Run this in a terminal, or log in as root, as in NODES=root@HOST, or as a user whose sudo needs no password.",
+            ) from None
+        with_password = replace(login, password=password)
+        if _is_accepted(with_password):
+            return with_password
+        shell.note(f"{destination} has rejected that password.")
+    raise DeployError(f"sudo on {destination} rejects the password", f"Try it with `ssh -t {destination} sudo true`.")

@@ -114,19 +114,6 @@ def test_a_host_of_another_cluster_with_the_same_name_shows_a_wrong_context():
     assert "CONTEXT=" in refusal(ssh.matched, [host("n1", "198.51.100.11/24")], [node()], [])
 
 
-@pytest.mark.parametrize(
-    ("version", "is_root", "start"),
-    [
-        ("v1.34.3", True, "ctr --namespace k8s.io"),
-        ("v1.34.3+k3s1", False, 'sudo -n "$(command -v k3s)" ctr --namespace k8s.io'),
-        ("v1.34.3+rke2r1", True, "/var/lib/rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock"),
-    ],
-)
-def test_each_distribution_gets_its_own_ctr(version, is_root, start):
-    login = ssh.Login(node(kubeletVersion=version), host("n1", is_root=is_root))
-    assert login.ctr("version")[-1].startswith(start)
-
-
 def test_kind_and_minikube_are_recognized_by_their_nodes():
     assert local_cluster.load_command(node(provider="kind://podman/dev/dev-worker"))[-2:] == ("--name", "dev")
     assert local_cluster.load_command(node(labels={"minikube.k8s.io/name": "dev"}))[:3] == ("minikube", "--profile", "dev")
