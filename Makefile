@@ -30,6 +30,13 @@ $(info Plain `make` installs Python packages into .venv, and with apt the lab's 
 $(info tools/requirements/debian.txt lists them, and their services stay disabled. `make help` lists the main targets.)
 endif
 
+# The Python packages that the goals need, as a list in tools/requirements/. Without one, set-up installs all of lock.txt.
+ifeq ($(MAKECMDGOALS),deploy)
+PYTHON_LIST := --list=deploy
+else ifeq ($(filter-out demo demo-bgp lab cluster down,$(or $(MAKECMDGOALS),set-up)),)
+PYTHON_LIST := --list=lab
+endif
+
 # Each makes .venv and installs these groups of tools/requirements/debian.txt. Those for tests also make the downloads in advance.
 # set-up-image is the exception: it installs only pip, for IMAGE_PYTHON.
 set-up-image:         PACKAGES := image
@@ -42,7 +49,7 @@ set-up-core:          PACKAGES := demo bird tests
 set-up-cluster-tests: PACKAGES := demo bird routers lab cluster registry
 set-up-tests:         PACKAGES := demo bird routers lab cluster registry tests system
 $(SET_UP):
-	@sh tools/set-up.sh $(PACKAGES)
+	@sh tools/set-up.sh $(PYTHON_LIST) $(PACKAGES)
 	@sh tools/restore-owner.sh
 	@$(if $(filter set-up-core,$@),$(PYTHON) -m lab.cluster.binaries --lab)
 	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)

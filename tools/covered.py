@@ -6,6 +6,7 @@ quarter longer; with coverage.py on Python 3.11 they would take three times as l
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import shutil
 import subprocess
@@ -22,6 +23,9 @@ ROOT: Final = Path(__file__).parents[1]
 
 def main() -> int:
     """Run the tests and report; return the exit status."""
+    if importlib.util.find_spec("slipcover") is None:
+        sys.stderr.write("Coverage is not measured: Slipcover is not installed. On arm64, it needs Python 3.12.\n")
+        return pytest.main(sys.argv[1:])
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["metallb-py"]["covered"]
     pure = pure_files(ROOT) | {ROOT / name for name in settings["also"]}
     packages = sorted({path.relative_to(ROOT).parts[0] for path in pure})

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Regenerate the lock files, with versions and hashes for every supported Python. Needs uv. Run it after changing a dependency.
-# In tools/requirements/: lock.txt is for development, runtime.txt for the image, docs.txt for `make docs`, and pip.txt pins pip.
-# Locked versions stay where they can; `tools/lock.sh --upgrade` moves lock.txt and runtime.txt to the newest allowed ones.
+# In tools/requirements/: lock.txt is for development, docs.txt for `make docs`, and pip.txt pins pip. The others are parts of lock.txt:
+# runtime.txt for the image, lab.txt for the demos, deploy.txt for `make deploy`, and download.txt if that must get kubectl or Helm.
+# Locked versions stay where they can; `tools/lock.sh --upgrade` moves lock.txt and its parts to the newest allowed ones.
 set -eu
 cd "$(dirname "$0")/.."
 compile() {
@@ -9,6 +10,14 @@ compile() {
         --no-emit-index-url --no-emit-find-links --custom-compile-command tools/lock.sh "$@"
 }
 compile "$@" --all-extras pyproject.toml -o tools/requirements/lock.txt
-compile --constraint tools/requirements/lock.txt --excludes tools/requirements/not-in-image.txt --no-annotate pyproject.toml -o tools/requirements/runtime.txt
+part() {
+    name=$1
+    shift
+    compile --constraint tools/requirements/lock.txt --no-annotate "$@" -o "tools/requirements/$name.txt"
+}
+part runtime --excludes tools/requirements/not-in-image.txt pyproject.toml
+part lab --excludes tools/requirements/not-in-image.txt --extra lab pyproject.toml tools/requirements/editable.in
+part deploy --excludes tools/requirements/not-in-image.txt --excludes tools/requirements/not-in-deploy.txt pyproject.toml tools/requirements/editable.in
+echo py-rattler | part download -
 compile --no-annotate tools/requirements/docs.in -o tools/requirements/docs.txt
 echo pip | compile --no-annotate - -o tools/requirements/pip.txt

@@ -1,7 +1,8 @@
 #!/bin/sh
-# Set up whatever is missing for a make target: Debian packages from tools/requirements/debian.txt and a virtual environment in .venv
-# from tools/requirements/lock.txt. Idempotent; a second run only compares a stamp.
-# Arguments are groups of tools/requirements/debian.txt. They are for the lab, which needs root. With the group `tests` it does
+# Set up whatever is missing for a make target: Debian packages from tools/requirements/debian.txt and a virtual environment in .venv.
+# Idempotent; a second run only compares a stamp.
+# A first argument --list=deploy or --list=lab installs only that part of tools/requirements/lock.txt. The first also works on macOS.
+# Other arguments are groups of tools/requirements/debian.txt. They are for the lab, which needs root. With the group `tests` it does
 # what the machine allows, because the tests skip what they cannot run; METALLB_REQUIRE_CLUSTER=1 demands everything again.
 # The single argument `image` sets up only what `make image` needs: pip, in build/image-venv.
 # Checks everything it needs before it changes anything: exit status 2 and one sentence when the machine cannot do it.
@@ -10,25 +11,50 @@ cd "$(dirname "$0")/.."
 
 cannot() { printf 'set-up: %s\n' "$1" >&2; exit 2; }
 
+list=lock
+case ${1:-} in --list=*) list=${1#*=}; shift ;; esac
+system=$(uname -s)
+
 for_image=
 if [ "$*" = image ]; then
     for_image=yes
     set --
-    if [ "$(uname -s)" != Linux ] || ! command -v apt-get >/dev/null 2>&1; then
-        cannot 'this build needs Debian or Ubuntu; elsewhere, build the Containerfile with Docker or Podman, as README.md shows'
+    if [ "$system" != Linux ] || ! command -v apt-get >/dev/null 2>&1; then
+        cannot 'this build needs Debian or Ubuntu; elsewhere, build the Containerfile with Docker or Podman, as docs/how-to/install.md shows'
     fi
 fi
 
 # The distribution's interpreter comes first: it is built with profile-guided optimization. One compiled by hand often is not, and
 # everything then takes up to 1.6 times as long. PYTHON3 names another one.
 new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
-python3=${PYTHON3:-/usr/bin/python3}
-[ -n "${PYTHON3:-}" ] || new_enough "$python3" || python3=python3
+find_python() {
+    for candidate in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
+        if new_enough "$candidate"; then echo "$candidate"; return; fi
+    done
+    echo python3
+}
+how_to_get_python() {
+    if [ -n "$for_image" ]; then
+        echo 'build the Containerfile with Docker or Podman instead, as docs/how-to/install.md shows'
+        return
+    elif [ "$system" = Darwin ]; then
+        printf 'run "brew install python@3.13"'
+    elif command -v dnf >/dev/null 2>&1; then
+        printf 'run "sudo dnf install python3.12"'
+    elif apt-cache show python3.11-venv >/dev/null 2>&1; then
+        printf 'run "sudo apt-get install python3.11-venv"'
+    else
+        printf 'install uv and run "uv python install 3.13"'
+    fi
+    [ "$list" != deploy ] || printf ', install Docker or Podman for the build'
+    echo ", and repeat this command${PYTHON3:+ without PYTHON3}"
+}
+python3=${PYTHON3:-$(find_python)}
 
-command -v "$python3" >/dev/null 2>&1 || cannot "$python3 is missing; install it with: apt-get install python3"
-new_enough "$python3" ||
-    cannot "Python 3.11 or newer is needed, this is $("$python3" -V 2>&1); use Debian 12, Ubuntu 24.04 or a newer python3 first in PATH"
-[ "$(uname -s)" = Linux ] || cannot 'Linux is needed (network namespaces, AF_PACKET); use a Linux machine or virtual machine'
+[ "$system" = Linux ] || [ "$list" = deploy ] ||
+    cannot 'Linux is needed (network namespaces, AF_PACKET); use a Linux machine or virtual machine'
+command -v "$python3" >/dev/null 2>&1 || cannot "$python3 is missing; install it with: apt-get install python3, or brew install python"
+new_enough "$python3" || cannot "Python 3.11 or newer is needed, this is $("$python3" -V 2>&1); $(how_to_get_python)"
 best_effort=
 case " $* " in *" tests "*) [ "${METALLB_REQUIRE_CLUSTER:-}" = 1 ] || best_effort=yes ;; esac
 if [ -n "$best_effort" ]; then
@@ -80,8 +106,14 @@ END
     trap - HUP INT TERM
 }
 
-# The stamp identifies the contents of a virtual environment. Debian packages are checked on every run, because they may have been removed.
-stamp=$(cat tools/requirements/pip.txt tools/requirements/lock.txt tools/set-up.sh | sha256sum | cut -d' ' -f1)-$python3-$("$python3" -V)-$PWD
+# A dead third-party source fails the update, but the other sources are still read.
+update_package_lists() {
+    echo "set-up: updating apt's package lists"
+    apt-get update -q >/dev/null || echo 'set-up: going on with the sources that work'
+}
+
+# The stamp identifies the versions in a virtual environment. Debian packages are checked on every run, because they may have been removed.
+stamp=$(cat tools/requirements/pip.txt tools/requirements/lock.txt tools/set-up.sh | cksum | cut -d' ' -f1)-$python3-$("$python3" -V)-$PWD
 
 missing=
 optional=
@@ -102,6 +134,7 @@ while read -r package command reason; do
         /*) [ -e "$command" ] ;;
         *) PATH=$PATH:/usr/sbin:/sbin command -v "$command" >/dev/null 2>&1 ;;
     esac && continue
+    case $package:${python3##*/} in python3-venv:python3.*) package=${python3##*/}-venv ;; esac
     case $reason in
         optional:*) optional="$optional $package" ;;
         *) missing="$missing $package" ;;
@@ -110,8 +143,8 @@ done < tools/requirements/debian.txt
 
 if [ -n "$missing" ]; then
     command -v apt-get >/dev/null 2>&1 || cannot "these Debian packages are missing and there is no apt-get to install them:$missing"
-    [ "$(id -u)" = 0 ] || cannot "root is needed to install these Debian packages:$missing; run it again with sudo"
-    apt-get update -q >/dev/null
+    [ "$(id -u)" = 0 ] || cannot "Debian packages are missing; run \"sudo apt-get install$missing\", and repeat this command"
+    update_package_lists
     for package in $missing; do
         apt-cache show "$package" >/dev/null 2>&1 || cannot "the package $package is not offered by this machine's package sources"
     done
@@ -126,36 +159,59 @@ for package in $optional; do
 done
 if [ -n "$missing" ]; then
     echo "set-up: installing Debian packages, with their services disabled:$missing"
-    [ -n "$required" ] || apt-get update -q >/dev/null
+    [ -n "$required" ] || update_package_lists
     # shellcheck disable=SC2086
     install_without_services $missing
 fi
 
-# Arguments: the folder, and the lists in tools/requirements/ to install.
+# Makes the environment $venv anew if its stamp is outdated. Otherwise it only grows, from one target to the next.
 make_venv() {
-    venv=$1
-    shift
-    [ "$(cat "$venv/.set-up" 2>/dev/null)" != "$stamp" ] || return 0
-    echo "set-up: making $venv"
-    rm -rf "$venv"
-    "$python3" -m venv "$venv"
-    # The distribution's pip needs half a minute longer to choose among the files on offer, and compiles on one CPU.
-    for list in pip "$@"; do
-        "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --require-hashes --only-binary :all: -r "tools/requirements/$list.txt"
+    if [ "$(cat "$venv/.set-up" 2>/dev/null)" != "$stamp" ]; then
+        echo "set-up: making $venv"
+        rm -rf "$venv"
+        "$python3" -m venv "$venv"
+        printf '%s' "$stamp" > "$venv/.set-up"
+    fi
+    # The distribution's pip needs half a minute longer to choose among the files on offer.
+    install_list pip
+}
+
+has_list() { cmp -s "tools/requirements/$1.txt" "$venv/.installed-$1"; }
+
+# Installs a list of tools/requirements/ into $venv, and prints a dot for each package.
+install_list() {
+    if has_list "$1" || has_list lock; then return; fi
+    file=tools/requirements/$1.txt
+    printf 'set-up: installing %s ' "$file"
+    {
+        "$venv/bin/pip" install --disable-pip-version-check --no-compile --no-deps --require-hashes --only-binary :all: -r "$file" || exit
+        # Unlike pip, this compiles on all CPUs. Some packages bring templates that are not valid Python.
+        case $1 in lab|lock) "$venv/bin/python" -m compileall -q -j 0 "$venv/lib" || true ;; esac
+        cat "$file" > "$venv/.installed-$1"
+    } | while read -r word _; do
+        [ "$word" != Collecting ] || printf .
     done
-    "$venv/bin/python" -m compileall -q -j 0 "$venv/lib" || true # Some packages bring templates that are not valid Python.
-    printf '%s' "$stamp" > "$venv/.set-up"
+    echo
+    has_list "$1" || { echo "set-up: pip has failed; it needs PyPI, and wheels for $("$python3" -V) on $(uname -m)" >&2; exit 1; }
 }
 
 if [ -n "$for_image" ]; then
-    make_venv build/image-venv
+    venv=build/image-venv
+    make_venv
     exit
 fi
-make_venv .venv lock
+venv=.venv
+make_venv
+install_list "$list"
+if [ "$list" = deploy ]; then
+    for client in kubectl helm; do
+        command -v "$client" >/dev/null 2>&1 || install_list download
+    done
+fi
 # The commands lbctl and kubectl-lb, the old module names, and the checkout on the interpreter's path.
-if ! cmp --quiet pyproject.toml .venv/.pyproject.toml; then
+if ! cmp -s pyproject.toml .venv/.pyproject.toml; then
     .venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --editable .
     cp pyproject.toml .venv/.pyproject.toml
 fi
 # Precompile: a test run starts hundreds of processes, some without permission to write bytecode here.
-.venv/bin/python -m compileall -q api_ip config controller lab lbctl memberlist metallb_py speaker
+[ "$list" = deploy ] || .venv/bin/python -m compileall -q api_ip config controller lab lbctl memberlist metallb_py speaker

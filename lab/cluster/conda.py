@@ -16,12 +16,13 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
 PLATFORMS: Final = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+MACOS_PLATFORMS: Final = {"x86_64": "osx-64", "arm64": "osx-arm64"}
 STALLED_S: Final = 60.0
 
 
@@ -42,6 +43,14 @@ class Archive:
         return name == f"{subdir}/{package}" and f"{own}.".startswith(f"{version}.")
 
 
+def host_platform() -> str:
+    """Return conda's name for this machine's platform. On macOS, `make deploy` downloads kubectl and Helm."""
+    machine = platform.machine()
+    if platform.system() == "Darwin":
+        return MACOS_PLATFORMS[machine]
+    return PLATFORMS.get(machine, f"linux-{machine}")
+
+
 def read_pins(file: Path) -> list[Archive]:
     """Read a file in the format of sha256sum, with comments."""
     return [Archive(*line.split()) for line in file.read_text(encoding="utf-8").splitlines() if not line.startswith("#")]
@@ -54,7 +63,7 @@ class Channel:
     url: str
     cache: Path
     pins: Sequence[Archive]
-    subdir: str = PLATFORMS.get(platform.machine(), f"linux-{platform.machine()}")
+    subdir: str = field(default_factory=host_platform)
 
     def pinned(self, package: str, version: str) -> Archive | None:
         """Return the pin of that version, if there is one."""

@@ -53,12 +53,13 @@ def test_containerfile_matches_the_image_config() -> None:
     ]
 
 
-def test_runtime_lock_is_a_subset_of_the_full_lock() -> None:
-    lock, runtime = (
+@pytest.mark.parametrize("part", ["runtime.txt", "lab.txt", "deploy.txt", "download.txt"])
+def test_each_list_is_a_subset_of_the_full_lock(part) -> None:
+    lock, listed = (
         set(re.findall(r"^[\w.-]+==\S+", Path(ROOT / "tools" / "requirements" / name).read_text(), re.MULTILINE))
-        for name in ("lock.txt", "runtime.txt")
+        for name in ("lock.txt", part)
     )
-    assert runtime <= lock
+    assert listed <= lock
 
 
 def test_every_dependency_has_a_lower_bound() -> None:

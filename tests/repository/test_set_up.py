@@ -20,9 +20,10 @@ TOOLS = (
     "unshare",
     "true",
     "cat",
-    "sha256sum",
+    "cksum",
     "cut",
     "cmp",
+    "cp",
     "env",
     "rm",
     "mkdir",
@@ -133,14 +134,78 @@ def test_make_image_without_apt_names_the_containerfile(clone: Path, system: str
     assert "Containerfile" in result.stderr
 
 
+def installed_lists(clone: Path, *goals: str, pip_status: int = 0) -> list[str]:
+    """The lists of tools/requirements/ that pip is asked for by the set-up of these goals."""
+    (clone / "tools/requirements/debian.txt").write_text("")
+    put(clone / "bin", "python3", '[ "$2" != venv ] || { mkdir -p "$3"; cp -r bin "$3"; }')
+    put(clone / "bin", "python", "exit 0")
+    put(clone / "bin", "pip", 'echo "$@" >> asked; exit $PIP_STATUS')
+    (clone / "asked").write_text("")
+    result = set_up(clone, *arguments_for(*goals), PIP_STATUS=str(pip_status))
+    assert result.returncode == pip_status, result.stderr
+    return re.findall(r"tools/requirements/(\w+)", (clone / "asked").read_text())
+
+
+def arguments_for(*goals: str) -> list[str]:
+    command = ["make", "--dry-run", "--no-print-directory", *goals]
+    printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.defpath}, text=True)
+    return re.findall(r"(?m)^sh tools/set-up.sh(.*)", printed)[0].split()
+
+
 def test_make_image_installs_only_pip_and_needs_no_root(clone: Path) -> None:
     put(clone / "bin", "id", "echo 1000")
     put(clone / "bin", "apt-get", "exit 1")
-    put(clone / "bin", "python3", '[ "$2" != venv ] || { mkdir -p "$3"; /bin/cp -r bin "$3"; }')
-    put(clone / "bin", "pip", 'echo "$@" >> asked')
-    assert set_up(clone, "image").returncode == 0
-    assert re.findall(r"tools/requirements/\S+", (clone / "asked").read_text()) == ["tools/requirements/pip.txt"]
+    assert installed_lists(clone, "image") == ["pip"]
     assert not (clone / ".venv").exists()
+
+
+def test_the_environment_grows_with_the_goals_and_never_shrinks(clone: Path) -> None:
+    put(clone / "bin", "kubectl", "")
+    put(clone / "bin", "helm", "")
+    assert installed_lists(clone, "deploy") == ["pip", "deploy"]
+    assert installed_lists(clone, "demo") == ["lab"]
+    assert installed_lists(clone, "down") == []
+    assert installed_lists(clone, "deploy", "test-quick") == ["lock"]
+    (clone / "bin/helm").unlink()
+    assert installed_lists(clone, "deploy") == []
+    assert installed_lists(clone) == []
+
+
+def test_a_failed_installation_is_repeated(clone: Path) -> None:
+    installed_lists(clone, "demo")
+    assert installed_lists(clone, pip_status=1) == ["lock"]
+    assert installed_lists(clone) == ["lock"]
+
+
+def test_macos_can_deploy_but_has_no_lab(clone: Path) -> None:
+    put(clone / "bin", "uname", "echo Darwin")
+    put(clone / "bin", "id", "echo 501")
+    assert "Linux is needed" in refused(clone)
+    assert installed_lists(clone, "deploy") == ["pip", "deploy", "download"]
+
+
+@pytest.mark.parametrize(
+    ("program", "script", "route"),
+    [
+        ("uname", "echo Darwin", "brew"),
+        ("dnf", "", "dnf"),
+        ("apt-cache", "", "python3.11-venv"),
+        ("apt-cache", "exit 1", "uv "),
+    ],
+)
+def test_an_old_python_gets_the_route_of_its_system(clone: Path, program: str, script: str, route: str) -> None:
+    put(clone / "bin", "python3", '[ "$1" = -V ]')
+    put(clone / "bin", program, script)
+    message = set_up(clone, "--list=deploy").stderr
+    assert route in message
+    assert "Docker or Podman" in message
+
+
+def test_a_dead_apt_source_does_not_stop_the_installation(clone: Path) -> None:
+    put(clone / "bin", "apt-get", 'echo "$@" > asked; exit 100')
+    put(clone / "bin", "apt-cache", "exit 0")
+    set_up(clone, "demo")
+    assert "curl" in (clone / "asked").read_text()
 
 
 def packages_of(target: str, clone: Path) -> set[str]:
@@ -150,9 +215,7 @@ def packages_of(target: str, clone: Path) -> set[str]:
     put(clone / "bin", "apt-get", '[ "$1" = update ] || { echo "$@" > asked; exit 1; }')
     put(clone / "bin", "apt-cache", 'echo "Package: $2"')
     (clone / "asked").write_text("")
-    command = ["make", "--dry-run", "--no-print-directory", target]
-    first = subprocess.run(command, cwd=ROOT, env={"PATH": os.defpath}, capture_output=True, text=True, check=True).stdout
-    set_up(clone, *first.splitlines()[0].removeprefix("sh tools/set-up.sh").split())
+    set_up(clone, *arguments_for(target))
     return {word for word in (clone / "asked").read_text().split()[1:] if not word.startswith("-")}
 
 
