@@ -61,7 +61,8 @@ spec:
           requests: {cpu: 100m, memory: 90Mi}
         readinessProbe:
           httpGet: {path: /ping, port: 8080}
-          initialDelaySeconds: 5  # /ping does not wait for the Ingresses to be loaded.
+          # /ping does not wait for the Ingresses. After a boot they load 30 s late, if Traefik starts before kube-proxy.
+          initialDelaySeconds: 35
           periodSeconds: 1
           successThreshold: 3
         securityContext:

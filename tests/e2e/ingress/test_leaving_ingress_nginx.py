@@ -41,6 +41,12 @@ def published_ips(user: Kubectl) -> Iterator[set[str]]:
         statuses.update(watch.stdout.read().splitlines())
 
 
+def with_short_readiness_delay(step: Step) -> Step:
+    """No node boots here, so the test need not wait as long as the example does."""
+    shortened = f"{TRAEFIK.name} | sed 's/initialDelaySeconds: 35/initialDelaySeconds: 5/' |"
+    return Step(step.command.replace(f"{TRAEFIK.name} |", shortened), step.promised)
+
+
 def assert_migration_loses_nothing(shop: Shop) -> None:
     with skip_if_missing():
         binaries.traefik()
@@ -54,7 +60,7 @@ def assert_migration_loses_nothing(shop: Shop) -> None:
 
     with published_ips(user) as statuses, shop.traffic(IP) as traffic:
         for step in section(PAGE, "Step by step"):
-            shop.follow([step])
+            shop.follow([with_short_readiness_delay(step)])
             if step.command.startswith("lbctl handover"):
                 shop.follow([*section(PAGE, "Rollback"), step])
                 traffic.enough_downloads.set()  # Later ones would not touch ingress-nginx.
