@@ -267,7 +267,10 @@ def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], be
         kept_ips = tuple(filter(before.announces, admitted_ips))
     announce = replace(election.announce, addresses=kept_ips) if kept_ips else None
     firmest = min(refusals.values(), key=lambda refusal: refusal.answer)
-    return replace(election, announce=announce, reason=firmest.reason, detail=firmest.detail)
+    overruled = replace(election, announce=announce, reason=firmest.reason, detail=firmest.detail)
+    if overruled.detail == election.detail:
+        return overruled
+    return replace(overruled, ranking_text="", own_faults="", without_interface=())  # They were parts of the old detail.
 
 
 def _survives_outage(before: Decision, election: Decision, verdicts: Mapping[IPAddress, Verdict]) -> bool:

@@ -85,6 +85,15 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     has_preempt_delay: bool = False
     """Whether this node has been away, and waits to take IPs back."""
 
+    ranking_text: str = ""
+    """The part of `detail` that states the ranking."""
+
+    own_faults: str = ""
+    """The part of `detail` that names the failed health checks for which this node has lost."""
+
+    without_interface: tuple[tuple[IPAddress, str], ...] = ()
+    """The IPs that `detail` names as left out, each with why no interface can announce it."""
+
     @property
     def winner(self) -> NodeName | None:
         """The node that announces the Service, or None."""
@@ -101,6 +110,8 @@ class _Outcome(msgspec.Struct, frozen=True, gc=False):
     reason: Reason
     detail: str
     announce: Announce | None = None
+    own_faults: str = ""
+    without_interface: tuple[tuple[IPAddress, str], ...] = ()
 
 
 def decide(service: Service, world: World) -> Decision:
@@ -167,6 +178,9 @@ def _elect_node(service: Service, match: Match, world: World) -> Decision:
         sticky_ips=group.first_ips if ranking.sticky else (),
         kept_in_maintenance=kept_in_maintenance,
         has_preempt_delay=world.me in penalties.preempt_delays(world.cluster),
+        ranking_text=ranking_text if ranking_text in detail else "",
+        own_faults=outcome.own_faults,
+        without_interface=outcome.without_interface,
     )
 
 
@@ -234,7 +248,7 @@ def _loser_outcome(service: Service, group: Group, ranking_text: str, world: Wor
     if demoted:
         faults = sharing.for_group(_own_faults, group, world)
         if faults:
-            return _Outcome(Reason.NODE_UNHEALTHY, f"{faults}; {ranking_text}")
+            return _Outcome(Reason.NODE_UNHEALTHY, f"{faults}; {ranking_text}", own_faults=faults)
         if delay := penalties.preempt_delays(world.cluster).get(world.me):
             return _Outcome(Reason.LOST_ELECTION, f"{delay}; {ranking_text}")
     return _Outcome(Reason.LOST_ELECTION, ranking_text)
@@ -254,6 +268,7 @@ def _winner_outcome(service: Service, match: Match, ranking_text: str, world: Wo
         selections[version] = interfaces.select(world.links, requested, version, world.excluded)
 
     announced = []
+    without_interface = []
     usable: frozenset[InterfaceName] = frozenset()
     detail = ranking_text
     for address in addresses:
@@ -262,13 +277,14 @@ def _winner_outcome(service: Service, match: Match, ranking_text: str, world: Wo
             announced.append(address)
             usable |= selection.usable
         else:
+            without_interface.append((address, selection.explanation))
             detail += f"; {address} is not announced: {selection.explanation}"
 
     if not announced:
         explanations = [selection.explanation for selection in selections.values()]
         return _Outcome(Reason.NO_USABLE_INTERFACE, "; ".join(explanations))
     announce = Announce(tuple(announced), _interned(usable), on_every_interface=requested is None)
-    return _Outcome(Reason.WON_ELECTION, detail, announce)
+    return _Outcome(Reason.WON_ELECTION, detail, announce, without_interface=tuple(without_interface))
 
 
 def _requested_interfaces(advertisements: Sequence[L2Advertisement], world: World) -> frozenset[InterfaceName] | None:

@@ -55,6 +55,9 @@ def decision(decided: Decision) -> ElectionStatus:
         sentence=decided.reason.sentence,
         detail=decided.detail,
         sticky=decided.sticky,
+        ranking_text=decided.ranking_text,
+        own_faults=decided.own_faults,
+        without_interface={str(address): why for address, why in decided.without_interface},
     )
 
 

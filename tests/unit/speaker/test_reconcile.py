@@ -257,7 +257,7 @@ async def test_the_status_shows_nodes_links_and_decisions(stage: Stage) -> None:
     assert report["plan"]["services"][WEB] == {
         "addresses": ["192.0.2.10"],
         "own_faults": "",
-        "ranking_text": "",
+        "ranking_text": "a is first of a for 192.0.2.10",
         "sticky": False,
         "without_interface": {},
         "announcing": True,
