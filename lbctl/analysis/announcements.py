@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,8 +18,13 @@ from controller.node_networks import node_view, state_view
 from controller.observe import ANNOUNCED
 from controller.speaker_state import speakers_of
 from lbctl.analysis import node_health
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from lbctl.facts.statuses import AnyStatus
 from metallb_py.kube import objects
+from metallb_py.status.bgp import BgpStatus, PeerStatus
+from metallb_py.status.controller import AllocationStatus
+from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
+from metallb_py.status.speaker import SpeakerStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,20 +50,17 @@ class Announcers:
         return frozenset(self.layer2).union(*self.routers.values())
 
 
-def service_report(key: str, status: Status) -> Mapping[str, Any] | None:
+def service_report(key: str, status: AnyStatus) -> AllocationStatus | ElectionStatus | None:
     """Return a Service's entry in a daemon's /status."""
-    report: Mapping[str, Any] | None = status.get("plan", {}).get("services", {}).get(key)
-    return report
+    return None if status.plan is None else status.plan.services.get(key)
 
 
 def announcers(key: str, facts: Facts) -> Announcers:
     """Return the nodes that announce the Service."""
-    queried = facts.speakers
-    reports = {}
-    for node, status in queried.items():
-        reports[node] = service_report(key, status) or {}
-    self_reported = {node for node, report in reports.items() if report.get("announcing")}
-    winners = {str(report["winner"]) for report in reports.values() if report.get("winner")}
+    queried = _plans(facts)
+    reports = facts.elections(key)
+    self_reported = {node for node, report in reports.items() if report.announcing}
+    winners = {report.winner for report in reports.values() if report.winner}
     evidence = _evidence(key, facts)
     if facts.layer2 is not None:
         unqueried = {claim.node for claim in evidence.confirmed if not claim.peer}
@@ -72,7 +73,7 @@ def announcers(key: str, facts: Facts) -> Announcers:
         layer2 = winners & _restarting(facts)
     return Announcers(
         layer2=tuple(sorted(layer2)),
-        routers=by_peer([*advertised(key, queried.values()), *evidence.confirmed]),
+        routers=by_peer([*advertised(key, facts.speakers.values()), *evidence.confirmed]),
         evidence=evidence,
         known=_is_complete(key, evidence, facts),
         by="/status" if self_reported else source,
@@ -81,17 +82,19 @@ def announcers(key: str, facts: Facts) -> Announcers:
 
 def _is_complete(key: str, evidence: Evidence, facts: Facts) -> bool:
     """Return whether the facts show every node that announces the Service."""
-    queried = facts.speakers
+    plans = _plans(facts)
+    bgp = bgp_reports(facts)
+    queried = plans.keys() & bgp.keys()
     decision = condition(facts.service(key), ANNOUNCED)
     controller_unsure = decision is not None and decision.status == "Unknown"
     if evidence.unverified or (controller_unsure and not queried):
         return False
     running = {speaker.node for speaker in facts.daemons_of("speaker")}
-    if facts.daemons is not None and running <= queried.keys():
+    if facts.daemons is not None and running <= queried:
         return True
-    layer2_known = facts.layer2 is not None or bool(queried)  # All speakers elect the same node.
-    uses_bgp = any(_has_bgp(status) for status in queried.values())
-    bgp_known = facts.bgp is not None or (bool(queried) and not uses_bgp)
+    layer2_known = facts.layer2 is not None or bool(plans)  # All speakers elect the same node.
+    uses_bgp = any(_has_bgp(report) for report in bgp.values())
+    bgp_known = facts.bgp is not None or (bool(bgp) and not uses_bgp)
     return layer2_known and bgp_known
 
 
@@ -101,18 +104,27 @@ def _restarting(facts: Facts) -> frozenset[str]:
     return frozenset(name for name, node in node_health.health(facts).items() if node.restart.stand_in is not None)
 
 
-def _has_bgp(status: Status) -> bool:
+@lru_cache(maxsize=2)
+def _plans(facts: Facts) -> Mapping[str, SpeakerPlan]:
+    return facts.sections(lambda status: status.plan)
+
+
+@lru_cache(maxsize=2)
+def bgp_reports(facts: Facts) -> Mapping[str, BgpStatus]:
+    """Return the BGP state of each speaker that reports it, sorted by node."""
+    return facts.sections(lambda status: status.bgp)
+
+
+def _has_bgp(bgp: BgpStatus) -> bool:
     """Return whether BGP is configured. If so, other nodes may advertise what this one does not."""
-    bgp = status.get("bgp", {})
-    return bool(bgp.get("peers") or bgp.get("elsewhere") or bgp.get("problems"))
+    return bool(bgp.peers or bgp.elsewhere or bgp.peer_problems)
 
 
-def live_members(status: Status) -> frozenset[str] | None:
-    """Return the alive and suspect members in a speaker's view, itself included; None if memberlist is disabled."""
-    members = status.get("gossip", {}).get("members")
-    if not members:
+def live_members(status: SpeakerStatus) -> frozenset[str] | None:
+    """Return the alive and suspect members in a speaker's view, itself included; None if it reports no view."""
+    if status.gossip is None or not status.gossip.members:
         return None
-    return frozenset(member["name"] for member in members if member["state"] in {"alive", "suspect"})
+    return frozenset(member.name for member in status.gossip.members if member.state in {"alive", "suspect"})
 
 
 def condition(service: objects.Service | None, type_: str) -> objects.Condition | None:
@@ -156,25 +168,31 @@ def _evidence(key: str, facts: Facts) -> Evidence:
     controller_denies = decision is not None and decision.status == "False" and decision.reason != SESSION_DOWN
     if speakers_unknown and controller_denies:  # The controller sees the Pods that we cannot.
         state = replace(state, stopped=frozenset(claim.node for claim in claims))
-    return evaluate((claim for claim in claims if claim.node not in queried), state)
+    return evaluate((claim for claim in claims if not _is_superseded(claim, facts)), state)
 
 
-def advertised(service: str, statuses: Iterable[Status]) -> list[Claim]:
+def _is_superseded(claim: Claim, facts: Facts) -> bool:
+    """Return whether the speaker's own /status covers the protocol of a claim."""
+    reports = bgp_reports(facts) if claim.peer else _plans(facts)
+    return claim.node in reports
+
+
+def advertised(service: str, statuses: Iterable[SpeakerStatus]) -> list[Claim]:
     """Return the established sessions over which these speakers advertise a Service."""
     claims = []
     for status in statuses:
-        bgp = status.get("bgp", {})
-        for peer, decision in bgp.get("services", {}).get(service, {}).items():
-            session = bgp["peers"].get(peer, {})
-            if session.get("up") and can_send_any(session, decision["prefixes"]):
-                claims.append(Claim(str(status.get("node", "?")), peer))
+        if status.bgp is None:
+            continue
+        for peer, verdict in status.bgp.services.get(service, {}).items():
+            session = status.bgp.peers.get(peer)
+            if session is not None and session.up and can_send_any(session, verdict.prefixes):
+                claims.append(Claim(status.node, peer))
     return claims
 
 
-def can_send_any(session: Status, prefixes: Iterable[str]) -> bool:
+def can_send_any(session: PeerStatus, prefixes: Iterable[str]) -> bool:
     """Return whether a BGP session can carry at least one of these prefixes."""
-    unsendable = session.get("unsendable", ())
-    return any(prefix not in unsendable for prefix in prefixes)
+    return any(prefix not in session.unsendable for prefix in prefixes)
 
 
 def by_peer(claims: Iterable[Claim]) -> Mapping[str, Sequence[str]]:

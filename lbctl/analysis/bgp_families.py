@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from ipaddress import ip_network
 
 from config.model import IPAddress
-from lbctl.analysis.announcements import Announcers, can_send_any
+from lbctl.analysis.announcements import Announcers, bgp_reports, can_send_any
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.prediction import compiled
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.bgp import PeerStatus, VerdictStatus
 from speaker.decide.reason import Reason
 
 
@@ -48,35 +49,34 @@ def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Fact
     """Yield for each session that is meant for the Service why it lacks the IP, or None if it carries it."""
     others = []
     for node, peer, verdict, session in _sessions_meant_for(key, facts):
-        prefixes = [prefix for prefix in verdict["prefixes"] if ip_network(prefix).version == address.version]
+        prefixes = [prefix for prefix in verdict.prefixes if ip_network(prefix).version == address.version]
         if prefixes:
             yield _not_sent(address, prefixes, node, peer, session)
-        elif Reason.NO_NEXT_HOP.sentence in verdict["detail"]:
+        elif Reason.NO_NEXT_HOP in verdict.filter_reasons:
             yield _no_next_hop(address, node, peer)
-        elif Reason.FAMILY_NOT_CARRIED.sentence in verdict["detail"] or _not_offered(address, peer, facts):
+        elif Reason.FAMILY_NOT_CARRIED in verdict.filter_reasons or _not_offered(address, peer, facts):
             others.append(_single_stack(address, peer))
         else:
-            others.append(_finding(address, f"{node} reports for {peer}: {verdict['detail']}", ""))
+            others.append(_finding(address, f"{node} reports for {peer}: {verdict.detail}", ""))
     yield from others  # Last, because a session of the other family is not at fault while there is one of this family.
     yield from (_not_offered(address, claim.peer, facts) for claim in announcing.evidence.confirmed if claim.peer)
 
 
-def _sessions_meant_for(key: str, facts: Facts) -> Iterator[tuple[str, str, Status, Status]]:
+def _sessions_meant_for(key: str, facts: Facts) -> Iterator[tuple[str, str, VerdictStatus, PeerStatus | None]]:
     """Yield the node, the BGPPeer, the speaker's verdict on the Service, and the state of the session."""
-    for node, status in sorted(facts.speakers.items()):
-        bgp = status.get("bgp", {})
-        for peer, verdict in bgp.get("services", {}).get(key, {}).items():
-            if verdict["reason"] in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}:
-                yield node, peer, verdict, bgp["peers"].get(peer, {})
+    for node, bgp in bgp_reports(facts).items():
+        for peer, verdict in bgp.services.get(key, {}).items():
+            if verdict.reason in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}:
+                yield node, peer, verdict, bgp.peers.get(peer)
 
 
-def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: Status) -> Finding | None:
-    if not session.get("up"):
+def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: PeerStatus | None) -> Finding | None:
+    if session is None or not session.up:
         return _finding(address, f"the session between {node} and {peer} is down", "", "LB042")
     if can_send_any(session, prefixes):
         return None
     family = f"IPv{address.version} unicast"
-    if family.lower() in session.get("families", ()):
+    if family.lower() in session.families:
         return _no_next_hop(address, node, peer)
     advice = f"On the router, activate the address family {family} for the nodes."
     return _finding(address, f"{node} offers {family} to {peer}, but the router does not accept that family", advice)

@@ -10,7 +10,7 @@ from config.model import ServiceKey
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis.announcements import can_send_any
+from lbctl.analysis.announcements import bgp_reports, can_send_any
 from lbctl.analysis.bgp_routes import BgpSimulator, Routes
 from lbctl.analysis.findings import down_reason
 from lbctl.analysis.prediction import ElectionSimulator, compiled
@@ -46,16 +46,16 @@ class Cause(NamedTuple):
 def reported(key: str, facts: Facts) -> Cause | None:
     """Return the cause according to the speakers that responded; None if no BGPAdvertisement applies there."""
     causes = []
-    for node, status in sorted(facts.speakers.items()):
-        bgp = status.get("bgp", {})
-        for peer, verdict in bgp.get("services", {}).get(key, {}).items():
-            session = bgp["peers"].get(peer, {})
-            if verdict["prefixes"] and not session.get("up"):
+    for node, bgp in bgp_reports(facts).items():
+        for peer, verdict in bgp.services.get(key, {}).items():
+            session = bgp.peers.get(peer)
+            if not verdict.prefixes:
+                if verdict.reason != Reason.NO_MATCHING_BGP_ADVERTISEMENT:
+                    causes.append(Cause(verdict.reason, f"{node} does not advertise it to {peer}: {verdict.detail}"))
+            elif session is None or not session.up:
                 return Cause(SESSION_DOWN, f"the BGP session between {node} and {peer} is down: {down_reason(session)}")
-            if verdict["prefixes"] and not can_send_any(session, verdict["prefixes"]):
+            elif not can_send_any(session, verdict.prefixes):
                 causes.append(Cause(Reason.FAMILY_NOT_CARRIED.value, f"{node} cannot send its routes to {peer}"))
-            if not verdict["prefixes"] and verdict["reason"] != Reason.NO_MATCHING_BGP_ADVERTISEMENT:
-                causes.append(Cause(verdict["reason"], f"{node} does not advertise it to {peer}: {verdict['detail']}"))
     return max(causes, key=_rank, default=None)
 
 

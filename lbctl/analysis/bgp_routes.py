@@ -21,7 +21,7 @@ from config.model import Config, InterfaceName, IPAddress, NodeName, ObjectRef, 
 from config.problem import Problem, Severity
 from config.selectors import selects
 from lbctl.analysis.prediction import compiled
-from lbctl.facts.model import Facts, Status, labels_of
+from lbctl.facts.model import Facts, labels_of
 from metallb_py.kube import objects
 from metallb_py.status.bgp import SiteStatus
 from speaker.bgp.advertising.route_table import RouteTable
@@ -140,7 +140,7 @@ class BgpSimulator:
                 continue
             reported = reported_site(node, facts)
             site = _site(view, facts.lb_namespace)
-            known = None if reported is None else node_facts_status.read(msgspec.convert(reported, SiteStatus), site)
+            known = None if reported is None else node_facts_status.read(reported, site)
             secrets = None if known is None else dict.fromkeys(known.secrets, PasswordSecret(BASIC_AUTH, has_password=True))
             context = ValidationContext(nodes=nodes, node=node, secrets=secrets)
             configured = compile_config(documents, namespaces, self._valid.get(node, {}), context)
@@ -207,17 +207,18 @@ def errors(problems: Iterable[Problem]) -> list[str]:
     return [str(problem) for problem in problems if problem.severity is Severity.ERROR]
 
 
-def reported_site(node: str, facts: Facts) -> Status | None:
+def reported_site(node: str, facts: Facts) -> SiteStatus | None:
     """Return the node-local BGP facts from a speaker's /status; None if there are none."""
-    reported: Status | None = facts.speakers.get(node, {}).get("bgp", {}).get("site")
-    return reported
+    bgp = facts.speaker(node).bgp
+    return None if bgp is None else bgp.site
 
 
 def _reported_fallbacks(node: str, facts: Facts) -> list[str]:
     """Return the problems of the BGPPeers whose last valid version a speaker still uses. Only it knows that version."""
-    bgp_status = facts.speakers.get(node, {}).get("bgp", {})
-    problems = bgp_status.get("problems", ())
-    return [f"on {node}, {problem}" for problem in problems if LAST_VALID_STAYS in problem]
+    bgp = facts.speaker(node).bgp
+    if bgp is None:
+        return []
+    return [f"on {node}, {problem.text}" for problem in bgp.peer_problems if problem.keeps_last_valid]
 
 
 def _site(view: objects.Node, lb_namespace: str) -> NodeFacts:

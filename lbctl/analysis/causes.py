@@ -12,12 +12,12 @@ from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from config.bgp_sessions import LOST_SESSION
 from lbctl.analysis import node_addresses, routing
 from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.members import Member, members
-from lbctl.facts.model import Daemon, Facts, Status, Transition
+from lbctl.facts.model import Daemon, Facts, Transition
 from metallb_py.kube.objects import Node
+from metallb_py.status.speaker import SpeakerStatus
 
 _BIND_ERROR_CODES: Final = {"EADDRINUSE": "LB061", "EADDRNOTAVAIL": "LB059"}
 
@@ -72,7 +72,8 @@ def _in_transition(pod: Daemon, facts: Facts) -> Finding | None:
     text = f"{pod.component} Pod {pod.pod} ({pod.home or 'unscheduled'}) is {pod.transition}"
     why = _why_not_ready(pod, facts) if pod.component == "speaker" else pod.problem
     if why and pod.transition is Transition.STARTING:
-        if why.startswith(LOST_SESSION):  # The speaker has stopped waiting, and calls it a fault.
+        status = facts.speaker(pod.node)
+        if status.stops_rollout and why == status.not_ready:  # The speaker has stopped waiting, and calls it a fault.
             return None
         text += f": {why}"
     return Finding("LB156", text, advisory=True)
@@ -88,12 +89,12 @@ def _not_ready(pod: Daemon, facts: Facts) -> Finding:
 def _why_not_ready(pod: Daemon, facts: Facts) -> str:
     if pod.problem:
         return pod.problem
-    status = facts.speakers.get(pod.node, {})
-    if unsynced := ", ".join(status.get("world", {}).get("waiting_for", ())):
-        return f"it cannot list {unsynced}"
-    hold: str = status.get("gossip", {}).get("hold", "")
-    not_ready: str = status.get("not_ready", "")
-    return hold or not_ready
+    status = facts.speaker(pod.node)
+    if status.world is not None and status.world.waiting_for:
+        return f"it cannot list {', '.join(status.world.waiting_for)}"
+    if status.gossip is not None and status.gossip.hold:
+        return status.gossip.hold
+    return status.not_ready or ""
 
 
 def bind_errors(facts: Facts) -> list[Finding]:
@@ -104,9 +105,9 @@ def bind_errors(facts: Facts) -> list[Finding]:
 def memberlist_findings(facts: Facts) -> list[Finding]:
     """Return why speakers are missing from the memberlist cluster."""
     causes = visible(facts)
-    keyless = set()
-    for status in facts.statuses:
-        keyless.update(status.get("gossip", {}).get("other_key", {}))
+    keyless: set[str] = set()
+    for gossip in facts.sections(lambda status: status.gossip).values():
+        keyless.update(gossip.other_key)
     findings = list(causes.values())
     findings += (Finding("LB053", text) for text in key_mismatches(facts.statuses))
     explained = causes.keys() | keyless
@@ -126,10 +127,10 @@ def _wrong_route(first: str, second: str, facts: Facts) -> Finding | None:
     """Return the route of either node that keeps its speaker from the other."""
     for node, peer in (sorted((first, second)), sorted((first, second), reverse=True)):
         node_routing = routing.by_node(facts).get(node)
-        address = facts.speakers.get(peer, {}).get("gossip", {}).get("address")
-        if node_routing is None or not address:
+        gossip = facts.speaker(peer).gossip
+        if node_routing is None or gossip is None or not gossip.address:
             continue
-        if finding := routing.to_node(node_routing, f"the speaker on {peer}", ip_address(address)):
+        if finding := routing.to_node(node_routing, f"the speaker on {peer}", ip_address(gossip.address)):
             return replace(finding, nodes=frozenset({node, peer}))
     return None
 
@@ -150,7 +151,7 @@ def visible(facts: Facts) -> Mapping[str, Finding]:
     causes = {}
     for member in members(facts):
         name = member.node
-        status = facts.speakers.get(name, {})
+        status = facts.speaker(name)
         pod = pods.get(name)
         missed = bool(_missed_by(member, facts))
         unready = pod is not None and not pod.ready
@@ -173,29 +174,31 @@ def in_rollout(facts: Facts) -> frozenset[str]:
     return frozenset(node for node, cause in visible(facts).items() if cause.code == "LB156")
 
 
-def _bind_error(name: str, status: Status) -> Finding | None:
-    error = status.get("gossip", {}).get("bind_error")
-    if not error:
+def _bind_error(name: str, status: SpeakerStatus) -> Finding | None:
+    error = None if status.gossip is None else status.gossip.bind_error
+    if error is None:
         return None
-    code = _BIND_ERROR_CODES.get(error["errno"], "LB054")
-    return Finding(code, f"on {name}, {error['message']}")
+    code = _BIND_ERROR_CODES.get(error.errno, "LB054")
+    return Finding(code, f"on {name}, {error.message}")
 
 
-def _cut_off(name: str, status: Status) -> Finding | None:
+def _cut_off(name: str, status: SpeakerStatus) -> Finding | None:
     """Return the cause if the address that a speaker uses for memberlist is gone, or has no link."""
-    gossip = status.get("gossip", {})
-    if lost := gossip.get("lost_address"):
-        return Finding("LB059", f"node {name} is cut off: {lost}")
-    if not gossip.get("address"):
+    gossip = status.gossip
+    if gossip is None:
         return None
-    address = ip_address(gossip["address"])
-    interfaces = status.get("interfaces") or {}
+    if lost := gossip.lost_address:
+        return Finding("LB059", f"node {name} is cut off: {lost}")
+    if not gossip.address:
+        return None
+    address = ip_address(gossip.address)
+    interfaces = status.interfaces or {}
     links = {}
     for link_name, link in interfaces.items():
-        in_subnet = any(address in ip_network(subnet) for subnet in link["subnets"])
+        in_subnet = any(address in ip_network(subnet) for subnet in link.subnets)
         if in_subnet:
             links[link_name] = link
-    has_carrier = any(link["carrier"] for link in links.values())
+    has_carrier = any(link.carrier for link in links.values())
     if links and not has_carrier:
         return Finding("LB073", f"{', '.join(links)} of node {name} has no carrier")
     return None
@@ -222,8 +225,8 @@ def _node_down(name: str, facts: Facts) -> Finding | None:
 
 def _not_running(pod: Daemon, facts: Facts) -> Finding | None:
     """Return the cause if a speaker has not started memberlist, or its node has died and is not NotReady yet."""
-    status = facts.speakers.get(pod.node, {})
-    memberlist_started = status.get("gossip", {}).get("members")
+    gossip = facts.speaker(pod.node).gossip
+    memberlist_started = gossip is not None and bool(gossip.members)
     if not pod.ready and not memberlist_started:
         return _not_ready(pod, facts)
     if pod.node in facts.silent:

@@ -163,7 +163,7 @@ def installation_findings(facts: Facts) -> list[Finding]:
 
 def _check_kube_proxy(facts: Facts) -> CheckOutput:
     only_bgp = facts.objects_of("BGPAdvertisement") and facts.objects_of("L2Advertisement") == ()
-    reported_off = sorted(node for node, status in facts.speakers.items() if status.get("strict_arp_off"))
+    reported_off = sorted(node for node, status in facts.speakers.items() if status.strict_arp_off)
     proxy_config = None if facts.environment is None else facts.environment.proxy
     if reported_off and not only_bgp:
         nodes = join_limited(reported_off, 3)
@@ -184,7 +184,7 @@ def _check_kube_proxy(facts: Facts) -> CheckOutput:
     strict = isinstance(ipvs, dict) and ipvs.get("strictARP")
     if proxy_config.get("mode") == "ipvs" and not strict:
         # The speakers see the kernel's settings, which something other than kube-proxy may have made.
-        reports = {status.get("strict_arp_off") for status in facts.speakers.values()}
+        reports = {status.strict_arp_off for status in facts.speakers.values()}
         refuted = bool(facts.layer2) and reports == {False}
         return [Finding("LB060", "kube-proxy's ConfigMap selects IPVS mode without ipvs.strictARP: true", advisory=refuted)]
     return []
@@ -429,18 +429,20 @@ def _all_queried(facts: Facts) -> bool:
 
 
 def _check_memberlist(facts: Facts) -> CheckOutput:
-    views = [status.get("gossip", {}).get("members") for status in facts.speakers.values()]
-    none_gossips = all(view is None for view in views)
+    reports = facts.sections(lambda status: status.gossip)
+    all_report = reports.keys() == facts.speakers.keys()
+    views = [report.members for report in reports.values()]
+    none_gossips = all_report and all(view is None for view in views)
     if views and none_gossips and not general.key_mismatches(facts.statuses):
         return "memberlist is disabled"
     if findings := causes.memberlist_findings(facts):
         return findings
-    complete = _all_queried(facts) and all(views)
+    complete = _all_queried(facts) and all_report and all(views)
     return [] if complete else None
 
 
 def _check_health(facts: Facts) -> CheckOutput:
-    if not facts.speakers:
+    if not facts.sections(lambda status: status.health):
         return None
     if not node_health.health(facts):
         return "node health checks are disabled, or not supported by all speakers"
@@ -480,7 +482,8 @@ def _check_aggregation(facts: Facts) -> CheckOutput:
 
 def _check_watches(facts: Facts) -> CheckOutput:
     findings = [Finding("LB052", text) for text in general.stale_caches(facts.statuses)]
-    if findings or _all_queried(facts):
+    all_report = all(status.stale_views is not None for status in facts.statuses)
+    if findings or (_all_queried(facts) and all_report):
         return findings
     return None
 
@@ -579,7 +582,9 @@ CHECKS: Final = (
         _check_watches,
         title="API server watches are current in the daemons that responded",
     ),
-    Check("processes", "BGP sessions are up", _check_sessions, title="BGP sessions are established"),
+    Check(
+        "processes", "BGP sessions are up", _check_sessions, title="BGP sessions are established", unverified=peers.not_checked
+    ),
     Check(
         "configuration",
         "everything that is configured is in force",

@@ -103,9 +103,9 @@ def _outage_s(event: Event, previous: str, successor: str, facts: Facts) -> floa
         return None
     outages_s = []
     for node in (previous, successor):
-        for takeover in facts.speakers.get(node, {}).get("takeovers", ()):
-            same_move = takeover["address"] in addresses and abs(takeover["announced_at"] - at) <= MAX_SKEW_S
-            outage_s = float(takeover["outage_s"])
+        for takeover in facts.speaker(node).takeovers or ():
+            same_move = takeover.address in addresses and abs(takeover.announced_at - at) <= MAX_SKEW_S
+            outage_s = takeover.outage_s
             # The new node records an outage, and the old one a handover. Their other records are about the next or the last move.
             recorder = successor if outage_s else previous
             if same_move and node == recorder:

@@ -22,21 +22,18 @@ from controller.decide.reason import Reason
 from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
 from lbctl.analysis import bgp_families, bgp_reason, causes, endpoints, node_health, service_causes, steering, writes
 from lbctl.analysis.advice import fitted
-from lbctl.analysis.announcements import Announcers, advertised, announcers, by_peer, condition, service_report, speaker_state
+from lbctl.analysis.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
 from lbctl.analysis.bgp_reason import NOT_REPORTED, SESSION_DOWN
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.prediction import NO_PREDICTION, Prediction, compiled, lb_class
 from lbctl.analysis.service_causes import Cause, Label, Subject
-from lbctl.facts.model import Facts, Status, labels_of
+from lbctl.facts.model import Facts, labels_of
 from metallb_py.kube import objects
+from metallb_py.status.controller import AllocationStatus
+from metallb_py.status.layer2 import ElectionStatus
 from speaker.decide.plan import Decision
 from speaker.inputs.stores import POOL_ANNOTATIONS
 
-_WARNINGS_UP_TO_0_3: Final = {
-    "spec.externalIPs": "EXTERNAL_IP_CONFLICT",
-    "of a Node": "ADDRESS_OF_NODE",
-    "outside the cluster": "ADDRESS_TAKEN",
-}
 SHARES: Final = "direct server return"
 _SOURCE_PORT: Final = re.compile(r":\d+(?=->)")
 """In Go's network errors, such as that of a failed pull. It differs in each attempt."""
@@ -98,9 +95,8 @@ class _Allocation:
 def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> Explanation | None:
     """Return the explanation of a Service; None if it is unknown."""
     view = facts.service(key)
-    controller = facts.controller
-    report = None if controller is None else service_report(key, controller)
-    speakers = _speaker_reports(key, facts)
+    report = facts.allocation(key)
+    speakers = facts.elections(key)
     if view is None and report is None and not speakers:
         return None
     if view is not None:
@@ -126,16 +122,6 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
         reason, detail = _why_unannounced(key, announcing_nodes, reason, detail, facts)
     explanation = _with_address(subject, address, reason, detail, facts)
     return with_causes(explanation, service_causes.find(subject, facts), facts)
-
-
-def _speaker_reports(key: str, facts: Facts) -> dict[str, Status]:
-    """Return the Service's entry in the /status of each speaker that has one, by node."""
-    reports = {}
-    for node, status in facts.speakers.items():
-        report = service_report(key, status)
-        if report is not None:
-            reports[node] = report
-    return reports
 
 
 def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail: str, facts: Facts) -> tuple[str, str]:
@@ -190,7 +176,8 @@ def _parsed(addresses: Iterable[str]) -> tuple[IPAddress, ...]:
 
 def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | None:
     wanted = view.spec.load_balancer_class
-    class_is_known = facts.controller is not None or bool(facts.daemons)
+    controller_reports = facts.controller is not None and facts.controller.world is not None
+    class_is_known = controller_reports or bool(facts.daemons)
     if view.spec.type != "LoadBalancer":
         reason = "NOT_LOAD_BALANCER"
         detail = f"spec.type is {view.spec.type}, and only LoadBalancer Services get an external IP"
@@ -212,34 +199,31 @@ def _ingress(view: objects.Service) -> tuple[str, ...]:
     return tuple(addresses)
 
 
-def _address(view: objects.Service | None, report: Status | None, speaker: Status | None) -> _Allocation:
+def _address(view: objects.Service | None, report: AllocationStatus | None, speaker: ElectionStatus | None) -> _Allocation:
     """Combine the Service's addresses with the controller's reason, from /status or else from the Service's condition."""
-    known = report or speaker or {}
-    if view is None and report is None and known["addresses"]:
-        return _Allocation(tuple(known["addresses"]), None)
     if view is None:
-        by = "the controller" if report else "a speaker"
-        return _Allocation(tuple(known["addresses"]), known.get("pool"), known["reason"], known["detail"], _warnings(known), by)
+        return _reported_address(report, speaker)
     annotations = view.metadata.annotations or {}
     pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
-    allocation = _Allocation(_ingress(view), pool, warnings=_warnings(known), by="Service")
+    allocation = _Allocation(_ingress(view), pool, by="Service")
     if report is not None:
-        return replace(allocation, reason=report["reason"], detail=report["detail"], by="the controller")
+        return replace(allocation, reason=report.reason, detail=report.detail, warnings=report.warnings, by="the controller")
     assigned = condition(view, ADDRESS_ASSIGNED)
     if assigned is not None:
         return replace(allocation, reason=assigned.reason, detail=assigned.message, by="condition AddressAssigned")
     return allocation
 
 
-def _warnings(report: Status) -> Mapping[str, str]:
-    """Return the controller's warnings about a Service by reason. Releases up to 0.3 report only their text."""
-    text = report.get("warning", "")
-    if "warnings" in report or not text:
-        return dict(report.get("warnings", {}))
-    for words, reason in _WARNINGS_UP_TO_0_3.items():
-        if words in text:
-            return {reason: text}
-    return {"OUTSIDE_NETWORKS": text}
+def _reported_address(report: AllocationStatus | None, speaker: ElectionStatus | None) -> _Allocation:
+    """Return the addresses of a Service that only the daemons show."""
+    if report is not None:
+        return _Allocation(
+            tuple(report.addresses), report.pool, report.reason, report.detail, report.warnings, "the controller"
+        )
+    assert speaker is not None
+    if speaker.addresses:
+        return _Allocation(tuple(speaker.addresses), None)
+    return _Allocation((), None, speaker.reason, speaker.detail, by="a speaker")
 
 
 def _announced_condition(key: str, announcing_nodes: Announcers, facts: Facts) -> objects.Condition | None:
@@ -263,7 +247,7 @@ def _unknown_announcers(
     announcing_nodes: Announcers,
     facts: Facts,
     elected: Decision | None,
-    speakers: Mapping[str, Status],
+    speakers: Mapping[str, ElectionStatus],
 ) -> Explanation:
     """Explain a Service whose announcers are unknown. The controller's condition may still say whether there are any."""
     claim = _announced_condition(key, announcing_nodes, facts)
@@ -285,7 +269,7 @@ def _unknown_announcers(
         sentence = f"{held}; {detail}."
         if speakers:
             node = min(speakers)
-            sentence += f" {node} does not announce it: {speakers[node]['detail']}."
+            sentence += f" {node} does not announce it: {speakers[node].detail}."
     announced = claim is not None and claim.status == "True"
     return Explanation(
         service=key,
@@ -336,14 +320,13 @@ def _without_address(key: str, address: _Allocation, facts: Facts, prediction: P
 
 def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> _Allocation:
     """Return an allocation without IPs, with the best reason that the facts give for that."""
-    controller = facts.controller or {}
-    report = service_report(key, controller) or {}
-    if chosen := report.get("addresses"):
+    report = facts.allocation(key)
+    if report is not None and report.addresses:
         if rejection := writes.of_service(key, facts):
             return replace(address, reason="WRITE_FAILED", detail=rejection)
-        detail = f"the controller has chosen {' and '.join(chosen)}, but has not written the status yet"
+        detail = f"the controller has chosen {' and '.join(report.addresses)}, but has not written the status yet"
         return replace(address, reason="UNDECIDED", detail=detail)
-    if facts.controller is None:
+    if facts.controller_plan is None:
         rejection = writes.from_events(key, facts)
         if rejection:
             return replace(address, reason="WRITE_FAILED", detail=rejection, by="Event")
@@ -374,25 +357,27 @@ def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
     )
 
 
-def _reason(key: str, announcing_nodes: Announcers, prediction: Prediction, speakers: Mapping[str, Status]) -> tuple[str, str]:
+def _reason(
+    key: str, announcing_nodes: Announcers, prediction: Prediction, speakers: Mapping[str, ElectionStatus]
+) -> tuple[str, str]:
     """Return why a Service is or is not announced: from a speaker if possible, else from a simulated election."""
     for node in announcing_nodes.layer2:
         if node in speakers:
-            return speakers[node]["reason"], speakers[node]["detail"]
+            return speakers[node].reason, speakers[node].detail
     predicted = prediction.elected.get(ServiceKey(key))
     if announcing_nodes.layer2:
         node = announcing_nodes.layer2[0]
         if predicted is not None and predicted.winner == node:
             return "WON_ELECTION", f"{node} is first of {', '.join(predicted.ranking)} for {predicted.addresses[0]}"
-        agreeing = (report for _, report in sorted(speakers.items()) if report.get("winner") == node)
-        expected = next((report["detail"] for report in agreeing), "")
+        agreeing = (report for _, report in sorted(speakers.items()) if report.winner == node)
+        expected = next((report.detail for report in agreeing), "")
         return "WON_ELECTION", expected or f"according to {announcing_nodes.by}"
     if announcing_nodes.routers:
         return "BGP_ANNOUNCED", _by_bgp(announcing_nodes)
     if speakers:
-        winners = [node for node, report in speakers.items() if report.get("winner") == node]
+        winners = [node for node, report in speakers.items() if report.winner == node]
         report = speakers[min(winners or speakers)]  # The winner knows best why it does not announce.
-        return report["reason"], report["detail"]
+        return report.reason, report.detail
     if predicted is not None and predicted.winner is not None:
         return NOT_REPORTED, f"{predicted.winner} is elected, but has not reported the announcement yet"
     if predicted is not None:

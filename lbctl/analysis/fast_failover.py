@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 
-import msgspec
+from msgspec import UNSET
 
 from config.text import join_limited
 from lbctl.analysis import steering
@@ -22,9 +21,9 @@ def check(facts: Facts) -> list[Finding] | str | None:
     speakers = {pod.node for pod in pods if pod.node} | facts.speakers.keys()
     enabled = _enabled(facts)
     if not enabled:
-        return "fast failover is off" if speakers else None
+        return "fast failover is off" if _settings_are_known(facts) else None
     # A speaker without memberlist reports None. One that was not queried, or is an older release, is taken to vote if it is ready.
-    idle = {node for node, status in facts.speakers.items() if status.get("fast_failover", {}) is None}
+    idle = {node for node, status in facts.speakers.items() if status.fast_failover is None}
     ready = {pod.node for pod in pods if pod.ready}
     presumed_voters = (ready & enabled) - idle
     voters = reports.keys() | presumed_voters
@@ -45,12 +44,17 @@ def _is_complete(report: SelfCheck | None) -> bool:
 def check_steering(facts: Facts) -> list[Finding] | str | None:
     """Return a finding if it is on without traffic steering; a string if it is off; None if that is unknown."""
     if not _enabled(facts):
-        has_speakers = facts.daemons_of("speaker") or facts.speakers
-        return "fast failover is off, so it needs no traffic steering" if has_speakers else None
+        return "fast failover is off, so it needs no traffic steering" if _settings_are_known(facts) else None
     nodes = steering.turned_off(facts)
     if not nodes:
         return []
     return [Finding("LB086", f"fast failover is on, but traffic steering is off on {join_limited(nodes, 3)}")]
+
+
+def _settings_are_known(facts: Facts) -> bool:
+    """Return whether a Pod's flags or a speaker's report show if it is on."""
+    reported = any(status.fast_failover is not UNSET for status in facts.speakers.values())
+    return reported or any(pod.node for pod in facts.daemons_of("speaker"))
 
 
 def _enabled(facts: Facts) -> set[str]:
@@ -58,11 +62,7 @@ def _enabled(facts: Facts) -> set[str]:
 
 
 def _reports(facts: Facts) -> Mapping[str, SelfCheck]:
-    reports = {}
-    for node, status in sorted(facts.speakers.items()):
-        with suppress(msgspec.ValidationError):
-            reports[node] = msgspec.convert(status.get("fast_failover"), SelfCheck)
-    return reports
+    return facts.sections(lambda status: status.fast_failover or None)
 
 
 def _obstacles(reports: Mapping[str, SelfCheck]) -> Iterator[Finding]:

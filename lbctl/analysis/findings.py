@@ -8,7 +8,10 @@ from typing import Any
 
 from config.codes import CODES, Symptom
 from controller import quotas
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from lbctl.facts.statuses import AnyStatus
+from metallb_py.status.bgp import PeerStatus
+from metallb_py.status.speaker import SpeakerStatus
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -77,21 +80,23 @@ def with_remedies(findings: Iterable[Finding]) -> list[str]:
     return lines
 
 
-def stale_caches(statuses: Iterable[Status]) -> list[str]:
+def stale_caches(statuses: Iterable[AnyStatus]) -> list[str]:
     """Return a message for each daemon and kind whose watch has been silent for too long."""
     messages = []
     for status in statuses:
-        daemon = status.get("node") or status.get("component")
-        for kind, silent_s in status.get("stale_views", {}).items():
+        daemon = status.node if isinstance(status, SpeakerStatus) else "controller"
+        stale_views = status.stale_views or {}
+        for kind, silent_s in stale_views.items():
             messages.append(f"{daemon} has received no {kind} updates for {silent_s} s; its cache may be stale")
     return messages
 
 
-def key_mismatches(statuses: Iterable[Status]) -> list[str]:
+def key_mismatches(statuses: Iterable[AnyStatus]) -> list[str]:
     """Return a message for each live speaker that shares no memberlist key with the others."""
     messages: dict[str, str] = {}
     for status in statuses:
-        messages |= status.get("gossip", {}).get("other_key", {})
+        if isinstance(status, SpeakerStatus) and status.gossip is not None:
+            messages |= status.gossip.other_key
     return [messages[node] for node in sorted(messages)]
 
 
@@ -109,6 +114,7 @@ def config_findings(facts: Facts) -> Iterator[Finding]:
         yield from (Finding("LB051", str(problem)) for problem in quotas.problems(namespace))
 
 
-def down_reason(session: Status) -> str:
+def down_reason(session: PeerStatus | None) -> str:
     """Return why a BGP session is down."""
-    return session.get("cause") or session.get("reason") or "not established yet"
+    reported = "" if session is None else session.cause or session.reason
+    return reported or "not established yet"

@@ -257,11 +257,11 @@ def _node(explanation: Explanation, facts: Facts) -> Hop:
     text = f"Announced by {node}"
     successors: list[str] = []
     rest = explanation.detail
-    election = ranking.RANKING.match(rest)
-    if election is not None and election[1] == node:
+    election = ranking.find(rest, facts.elections(explanation.service).values())
+    if election is not None and election.nodes[0] == node and rest.startswith(election.text):
         successors = ranking.successors(election)
         text += ranking.suffix(election)
-        rest = rest[election.end() :].lstrip(";,: ")
+        rest = rest.removeprefix(election.text).lstrip(";,: ")
     if rest:
         text += f"; {rest}"
     if facts.uncontested.issuperset(explanation.addresses):

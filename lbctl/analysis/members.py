@@ -47,15 +47,13 @@ class Member:
 @lru_cache(maxsize=2)
 def members(facts: Facts) -> Sequence[Member]:
     """Return all nodes that have a speaker, or should have one."""
-    views = {}
-    for node, status in facts.speakers.items():
-        if view := status.get("gossip", {}).get("members"):
-            views[node] = view
+    reports = facts.sections(lambda status: status.gossip)
+    views = {node: report.members for node, report in reports.items() if report.members}
     seen: dict[str, dict[str, list[str]]] = {}  # By member and state, the speakers that see it so.
     for viewer, view in sorted(views.items()):
         for entry in view:
-            viewers_by_state = seen.setdefault(entry["name"], {})
-            viewers_by_state.setdefault(entry["state"], []).append(viewer)
+            viewers_by_state = seen.setdefault(entry.name, {})
+            viewers_by_state.setdefault(entry.state, []).append(viewer)
     pods = {pod.home: pod for pod in facts.daemons_of("speaker") if pod.home}
     excluded = excluded_nodes(facts)
     health = node_health.health(facts)

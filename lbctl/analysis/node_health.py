@@ -9,7 +9,8 @@ from config.model import NodeName
 from config.text import join_limited
 from lbctl.analysis import node_paths
 from lbctl.analysis.findings import Finding
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.health import DataPathStatus, ImpairmentStatus
 from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
@@ -23,9 +24,9 @@ _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
 @lru_cache(maxsize=2)
 def health(facts: Facts) -> Health:
     """Return the health of the nodes, from the speaker that sees most members; empty if elections ignore it."""
-    views = (speaker for _, speaker in sorted(facts.speakers.items()) if speaker.get("health"))
-    view = max(views, key=lambda speaker: len(speaker["health"]), default=None)
-    return IGNORED if view is None else status.read(view)
+    views = facts.sections(lambda speaker: speaker.health)
+    view = max(views.values(), key=len, default=None)
+    return status.read_section(view) if view else IGNORED
 
 
 def problems(node: NodeHealth) -> list[str]:
@@ -37,15 +38,15 @@ def problems(node: NodeHealth) -> list[str]:
 @lru_cache(maxsize=2)
 def unverified(facts: Facts) -> Mapping[str, str]:
     """Return why it is unknown whether a node forwards, for each node without a passing probe in some network."""
-    paths: dict[str, list[Status]] = {}
-    for speaker in facts.speakers.values():
-        for path in speaker.get("probes", {}).get("paths", ()):
-            paths.setdefault(path["node"], []).append(path)
+    paths: dict[str, list[DataPathStatus]] = {}
+    for probes in facts.sections(lambda speaker: speaker.probes).values():
+        for path in probes.paths:
+            paths.setdefault(path.node, []).append(path)
     reasons: dict[str, str] = {}
     for name in health(facts):
         own = paths.get(name, [])
-        tested = {path["network"] for path in own if path["state"] != DataPathState.UNTESTED}
-        passing = {path["network"] for path in own if path["passes"]}
+        tested = {path.network for path in own if path.state != DataPathState.UNTESTED}
+        passing = {path.network for path in own if path.passes}
         if failing := sorted(tested - passing):
             reasons[name] = f"forwarding checks for {', '.join(failing)} get no usable reply"
         elif not passing:
@@ -60,16 +61,16 @@ def forwarding(facts: Facts) -> frozenset[str]:
 
 
 def not_checked(facts: Facts) -> list[str]:
-    """Return a message for the nodes that may announce, and of which it is unknown whether they forward."""
+    """Return a message for the nodes that may announce, and of which it is unknown whether they forward or are impaired."""
     bystanders = set()
-    for speaker in facts.speakers.values():
-        nodes = speaker.get("world", {}).get("nodes", {})
-        bystanders |= {name for name, node in nodes.items() if not node["candidate"]}
+    for world in facts.sections(lambda speaker: speaker.world).values():
+        bystanders |= {name for name, node in world.nodes.items() if not node.candidate}
     names_by_reason: dict[str, list[str]] = {}
     for name, why in sorted(unverified(facts).items()):
         if name not in bystanders and not problems(health(facts)[NodeName(name)]):
             names_by_reason.setdefault(why, []).append(name)
-    return [f"forwarding on {join_limited(names, 5)}: {why}" for why, names in names_by_reason.items()]
+    messages = [f"forwarding on {join_limited(names, 5)}: {why}" for why, names in names_by_reason.items()]
+    return messages + facts.unreported("link quality", lambda speaker: speaker.impairments)
 
 
 def summary(name: str, facts: Facts) -> str:
@@ -86,13 +87,13 @@ def summary(name: str, facts: Facts) -> str:
         words.append(f"restarting, {node.restart.stand_in} stands in")
     if words:
         return ", ".join(words)
-    return "unknown" if name in unverified(facts) else "OK"
+    may_be_impaired = name in facts.speakers and facts.speakers[name].impairments is None
+    return "unknown" if may_be_impaired or name in unverified(facts) else "OK"
 
 
-def _impairments(name: str, facts: Facts) -> Status:
+def _impairments(name: str, facts: Facts) -> Mapping[str, ImpairmentStatus]:
     """Return what a node's own speaker reports, by kind."""
-    reported: Status = facts.speakers.get(name, {}).get("impairments", {})
-    return reported
+    return facts.speaker(name).impairments or {}
 
 
 @lru_cache(maxsize=2)
@@ -109,9 +110,9 @@ def findings(facts: Facts) -> Iterator[Finding]:
         failed_checks = problems(node)
         for kind, impairment in _impairments(name, facts).items():
             code = "LB181" if kind == ImpairmentKind.SPEAKER_STARVED else "LB180"
-            text = f"Node {name}: {impairment['detail']}."
-            yield Finding(code, text, impairment["remedy"], advisory=not impairment["ranks_last"])
-            if impairment["ranks_last"]:  # Name it only once.
+            text = f"Node {name}: {impairment.detail}."
+            yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last)
+            if impairment.ranks_last:  # Name it only once.
                 failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
         if failed_checks:
             yield _with_obstacle(Finding("LB075", f"Node {name} is unhealthy: {'; '.join(failed_checks)}."), name, facts)
@@ -129,10 +130,11 @@ def _with_obstacle(finding: Finding, name: str, facts: Facts) -> Finding:
 def service_notes(key: str, facts: Facts) -> Mapping[str, str]:
     """Return, by node, how its health affects a Service."""
     notes: dict[str, str] = {}
+    elections = facts.elections(key)
     for name, node in health(facts).items():
-        decision = facts.speakers.get(name, {}).get("plan", {}).get("services", {}).get(key, {})
-        if decision.get("reason") == Reason.NODE_UNHEALTHY:
-            notes[name] = "ranked last: " + decision["detail"].rpartition("; ")[0]
+        decision = elections.get(name)
+        if decision is not None and decision.reason == Reason.NODE_UNHEALTHY:
+            notes[name] = f"ranked last: {decision.own_faults}"
         elif node.faults:
             notes[name] = "; ".join(map(str, node.faults))
         elif node.restart.stand_in is not None:

@@ -89,9 +89,11 @@ def _entries(node_routing: Routing, address: IPAddress, facts: Facts) -> set[str
     if announcing := interfaces.announcing(node, str(address), facts):
         return set(interfaces.facing(announcing, str(address)))
     entries = set(node_routing.links_in_subnet(address))
-    for session in facts.speakers[node].get("bgp", {}).get("peers", {}).values():
+    bgp = facts.speaker(node).bgp
+    sessions = () if bgp is None else bgp.peers.values()
+    for session in sessions:
         with suppress(ValueError):  # An unnumbered peer may have no address.
-            entries.add(node_routing.route_to(ip_address(session["address"])).interface)
+            entries.add(node_routing.route_to(ip_address(session.address)).interface)
     return entries - {""}
 
 

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 from config.lb_class import serves
 from config.text import join_limited
 from lbctl.analysis import causes, peers
-from lbctl.analysis.announcements import service_report
 from lbctl.analysis.checks import installation_findings
 from lbctl.analysis.explanation import Explanation, explain
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.pools import PoolUsage, all_known, pools
 from lbctl.analysis.prediction import lb_class, predict
 from lbctl.facts.model import Facts
+from metallb_py.status.controller import ControllerStatus
 from speaker.decide.reason import Reason
 
 _WAITS_OF_A_NEW_SPEAKER: Final = frozenset(
@@ -82,8 +82,7 @@ def _excused(explanation: Explanation, facts: Facts) -> Explanation:
     """Make it a warning if a Service only waits for the speaker that a rollout starts on its elected node."""
     if explanation.announced or explanation.reason not in _WAITS_OF_A_NEW_SPEAKER:
         return explanation
-    reports = [service_report(explanation.service, status) or {} for status in facts.speakers.values()]
-    elected = {report.get("winner") for report in reports}
+    elected = {election.winner for election in facts.elections(explanation.service).values()}
     if elected.isdisjoint(causes.in_rollout(facts)):
         return explanation
     waits = [finding for finding in explanation.findings if finding.text == explanation.detail]
@@ -98,7 +97,8 @@ def _served_services(facts: Facts) -> list[str]:
     if known_only_from_daemons:
         reported: set[str] = set()
         for status in facts.statuses:
-            reported.update(status.get("plan", {}).get("services", {}))
+            if status.plan is not None:
+                reported.update(status.plan.services)
         return sorted(reported)
 
     own_class = lb_class(facts)
@@ -174,7 +174,7 @@ def _daemon_count(facts: Facts, component: str) -> _Count:
     if component == "speaker":
         responding = len(facts.speakers)
     else:
-        responding = sum(status.get("component") == component for status in facts.statuses)
+        responding = sum(isinstance(status, ControllerStatus) for status in facts.statuses)
     if not responding:
         return _UNKNOWN
     numbers = {"total": None, "ready": None, "responding": responding}
@@ -241,7 +241,7 @@ def overview(facts: Facts, explained: Sequence[Explanation]) -> Overview:
         "Services": _service_count(facts, explained),
         "pools": _pool_count(facts, usages),
     }
-    session_states = [session["up"] for session in peers.all_sessions(facts)]
+    session_states = [session.up for session in peers.all_sessions(facts)]
     if session_states:
         counts["BGP sessions"] = _session_count(session_states)
 

@@ -19,7 +19,8 @@ from controller.decide.plan import Planner
 from controller.decide.reason import Reason
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.prediction import compiled, planner_of, predict
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.controller import ControllerStatus
 
 _ANY_POOL: Final = None
 """What a Service waits for if it names no pool: any pool with autoAssign."""
@@ -70,7 +71,7 @@ def pools(facts: Facts) -> list[PoolUsage]:
     """Return all pools, including invalid ones; from the controller's /status if they cannot be listed."""
     resources = facts.objects_of("IPAddressPool")
     if resources is None:
-        return _from_controller(facts.controller or {})
+        return _from_controller(facts.controller)
 
     valid_pools = compiled(facts).config.pools
     services = services_by_address(facts)
@@ -149,22 +150,23 @@ def _free_by_family(planner: Planner, pool: Pool) -> dict[str, int]:
     return free
 
 
-def _from_controller(controller: Status) -> list[PoolUsage]:
+def _from_controller(controller: ControllerStatus | None) -> list[PoolUsage]:
     """Return the pools in the controller's /status."""
-    allocations = controller.get("plan", {}).get("services", {})
-    services_by_pool: dict[str, list[str]] = {}
+    if controller is None or controller.world is None:
+        return []
+    allocations = {} if controller.plan is None else controller.plan.services
+    services_by_pool: dict[str | None, list[str]] = {}
     for key, allocation in allocations.items():
-        services_by_pool.setdefault(allocation["pool"], []).append(key)
+        services_by_pool.setdefault(allocation.pool, []).append(key)
 
-    reported_pools = controller.get("world", {}).get("pools", {})
     usages = []
-    for name, counts_by_family in reported_pools.items():
+    for name, counts_by_family in controller.world.pools.items():
         in_use = 0
         free_by_family = {}
         for family, counts in counts_by_family.items():
             family_name = family.replace("ip", "IP")  # /status says "ipv4".
-            free_by_family[family_name] = counts["usable"] - counts["in_use"]
-            in_use += counts["in_use"]
+            free_by_family[family_name] = counts.usable - counts.in_use
+            in_use += counts.in_use
         usage = PoolUsage(
             name=name,
             addresses=(),
@@ -179,9 +181,15 @@ def _from_controller(controller: Status) -> list[PoolUsage]:
     return usages
 
 
+def are_listed(facts: Facts) -> bool:
+    """Return whether the API server or the controller has said which pools exist."""
+    reported = facts.controller is not None and facts.controller.world is not None
+    return reported or facts.objects_of("IPAddressPool") is not None
+
+
 def all_known(usages: Sequence[PoolUsage], facts: Facts) -> bool:
     """Return whether the pools and their usage could be read."""
-    if facts.objects_of("IPAddressPool") is None and facts.controller is None:
+    if not are_listed(facts):
         return False
     valid = [usage for usage in usages if not usage.problem]
     return all(usage.free is not None for usage in valid)
@@ -249,10 +257,9 @@ def _awaited_pools(facts: Facts) -> frozenset[str | None]:
     predicted = predict(facts).allocated
     reasons: dict[str, str] = {key: allocation.reason for key, allocation in predicted.items()}
     # What the controller reports overrides lbctl's own prediction.
-    controller = facts.controller or {}
-    reported = controller.get("plan", {}).get("services", {})
+    reported = {} if facts.controller_plan is None else facts.controller_plan.services
     for key, allocation in reported.items():
-        reasons[key] = allocation["reason"]
+        reasons[key] = allocation.reason
 
     awaited = set()
     for key, reason in reasons.items():

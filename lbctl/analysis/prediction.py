@@ -120,17 +120,18 @@ def controller_world(facts: Facts, configuration: Compiled | None = None) -> con
 
 def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
     """Return the retained and previous IPs that the controller reports, if it could be queried. Their times count from 0."""
-    status = facts.controller or {}
-    reported = status.get("plan", {})
+    reported = facts.controller_plan
+    if reported is None:
+        return {}
     entries = {}
-    for key, lost in reported.get("previous_addresses", {}).items():
-        addresses = tuple(map(parse_address, lost["addresses"]))
-        awaited = tuple(map(parse_address, lost.get("awaited", ())))
-        previous = PreviousIPs(addresses, lost["for_s"], lost.get("request", ""), awaited)
-        entries[key] = RetentionEntry((), 0.0, previous=previous)
-    for key, kept in reported.get("kept_for_deleted", {}).items():
-        addresses = tuple(map(parse_address, kept["addresses"]))
-        entries[key] = RetentionEntry(addresses, kept["for_s"], kept["for_s"])
+    for key, lost in reported.previous_addresses.items():
+        addresses = tuple(map(parse_address, lost.addresses))
+        awaited = tuple(map(parse_address, lost.awaited))
+        previous = PreviousIPs(addresses, lost.for_s, lost.request, awaited)
+        entries[ServiceKey(key)] = RetentionEntry((), 0.0, previous=previous)
+    for key, kept in reported.kept_for_deleted.items():
+        addresses = tuple(map(parse_address, kept.addresses))
+        entries[ServiceKey(key)] = RetentionEntry(addresses, kept.for_s, kept.for_s)
     return entries
 
 
@@ -232,8 +233,8 @@ def holders(facts: Facts) -> Mapping[IPAddress, NodeName]:
 
 def lb_class(facts: Facts) -> str:
     """Return the loadBalancerClass that this installation serves; empty for Services without one."""
-    if facts.controller is not None:
-        return str(facts.controller.get("world", {}).get("lb_class", ""))
+    if facts.controller is not None and facts.controller.world is not None:
+        return facts.controller.world.lb_class
     return _first_argument("lb-class", facts.daemons or ())
 
 

@@ -84,12 +84,13 @@ def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> Probe
 
 def _probes_of(service: Service, owner: str, facts: Facts, untested: dict[str, list[str]]) -> Iterator[_Ranked]:
     """Yield the probes for the IPs and ports of a Service, and add what gets none to `untested` under its reason."""
-    owners_plan = facts.speakers.get(owner, {}).get("plan", {})
+    owners_plan = facts.speaker(owner).plan
+    owned = None if owners_plan is None else owners_plan.owned
     for entry in service.status.load_balancer.ingress or ():
         ip = entry.ip
         if not ip:
             continue
-        if "owned" in owners_plan and ip not in owners_plan["owned"]:
+        if owned is not None and ip not in owned:
             untested.setdefault("its node does not answer for it", []).append(ip)
             continue
         version = 6 if ":" in ip else 4
@@ -250,7 +251,8 @@ def _silenced_by(facts: Facts, prober: str, probe: Probe, result: ProbeResult) -
 
 def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Container[str]) -> str:
     """Return why a timeout may be the probing node's doing, as with an eBPF data plane; empty if it counts."""
-    ever_answered = facts.speakers.get(node, {}).get("probes", {}).get("ever_answered")
+    own_probes = facts.speaker(node).probes
+    ever_answered = own_probes is not None and own_probes.ever_answered
     if node not in answered and not ever_answered:
         return "no SYN from that node was ever answered: its CNI may intercept them"
     if endpoints.ready_nodes(probe.service, facts) == {node}:
@@ -299,7 +301,7 @@ def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
     announcing = interfaces.announcing(probe.owner, probe.address, facts)
     for node, links in ((probe.owner, announcing), (prober, interfaces.of_node(prober, facts))):
         facing = interfaces.facing(links, probe.address)
-        has_carrier = any(link["carrier"] for link in facing.values())
+        has_carrier = any(link.carrier for link in facing.values())
         if facing and not has_carrier:
             cause = f"{', '.join(facing)} of node {node} has no carrier"
             text = f"{probe.service}: {probe.address} is unreachable from node {prober}: {cause}"
@@ -310,7 +312,7 @@ def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
 def _dropped(facts: Facts, probe: Probe, mac: str) -> Finding | None:
     """Explain an unanswered SYN by a setting of the interface that answered ARP or NDP, or by the node's routes and bridges."""
     announcing = interfaces.announcing(probe.owner, probe.address, facts)
-    used = {name: link for name, link in announcing.items() if link["mac"] == mac}
+    used = {name: link for name, link in announcing.items() if link.mac == mac}
     finding = interfaces.drops(probe.owner, probe.address, used, facts, from_subnet=True)
     if finding is None:
         address = ip_address(probe.address)

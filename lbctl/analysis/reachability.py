@@ -12,7 +12,8 @@ from config.networks import Network, Networks
 from controller.node_networks import node_view, state_view
 from lbctl.analysis.announcements import Announcers
 from lbctl.analysis.findings import Finding
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.host import InterfaceStatus
 
 CONFLICT_RECENT_S: Final = 300.0
 """An older claim is only a warning: the host may have given the IP up."""
@@ -21,27 +22,27 @@ CONFLICT_RECENT_S: Final = 300.0
 def bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
     """Yield the nodes whose kernel replies for the Service's IP, because an interface has it."""
     for node, status in sorted(facts.speakers.items()):
-        for binding in status.get("bound_ips", ()):
-            if binding["service"] == key:
-                yield Finding("LB091", f"{binding['address']} is configured on {binding['interface']} of node {node}")
+        for binding in status.bound_ips or ():
+            if binding.service == key:
+                yield Finding("LB091", f"{binding.address} is configured on {binding.interface} of node {node}")
 
 
 def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts: Facts) -> Iterator[tuple[Finding, bool]]:
     """Yield the foreign hosts that the announcing nodes saw claim one of the IPs, and whether they may still have it."""
     for node in nodes:
-        if node not in facts.speakers:
+        plan = facts.speaker(node).plan
+        if plan is None:
             events = [event for event in facts.about(key).events if event.reason == "addressConflict"]
             if events:
                 latest = events[-1]
                 yield Finding("LB020", f"at {latest.at}, {latest.note}"), False
             continue
-        claims = facts.speakers[node].get("plan", {}).get("conflicts", {})
         for address in addresses:
-            for claim in claims.get(address, ()):
-                if claim.get("foreign", not claim["speaker"]):  # Speakers up to 0.4 do not say whether they reported it.
-                    text = f"a foreign host with MAC {claim['mac']} claimed {address} on {claim['interface']} of node {node}"
-                    ongoing = claim["seconds_ago"] <= CONFLICT_RECENT_S and address not in facts.uncontested
-                    yield Finding("LB020", f"{text}, {claim['seconds_ago']:.0f} s ago"), ongoing
+            for claim in plan.conflicts.get(address, ()):
+                if claim.foreign:
+                    text = f"a foreign host with MAC {claim.mac} claimed {address} on {claim.interface} of node {node}"
+                    ongoing = claim.seconds_ago <= CONFLICT_RECENT_S and address not in facts.uncontested
+                    yield Finding("LB020", f"{text}, {claim.seconds_ago:.0f} s ago"), ongoing
 
 
 def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
@@ -102,7 +103,7 @@ def networks(facts: Facts) -> Mapping[str, Networks]:
     """Return the subnets of the nodes whose speakers report them."""
     by_node: dict[str, Networks] = {}
     for node, status in facts.speakers.items():
-        if links := status.get("interfaces"):
+        if links := status.interfaces:
             by_node[node] = _networks_of(links)
     for state in facts.states or ():
         view = state_view(state)
@@ -111,10 +112,10 @@ def networks(facts: Facts) -> Mapping[str, Networks]:
     return by_node
 
 
-def _networks_of(links: Mapping[str, Status]) -> Networks:
+def _networks_of(links: Mapping[str, InterfaceStatus]) -> Networks:
     pairs = set()
     for name, link in links.items():
-        pairs |= {(InterfaceName(name), ip_network(subnet)) for subnet in link["subnets"]}
+        pairs |= {(InterfaceName(name), ip_network(subnet)) for subnet in link.subnets}
     return frozenset(pairs)
 
 

@@ -17,7 +17,7 @@ from controller import observe
 from controller.decide.decision import deprecation_events, invalid_retention_event
 from controller.decide.warning_events import unknown_annotation_event
 from lbctl.analysis import bgp_reason, checks, endpoints, node_paths, pod_ports
-from lbctl.analysis.announcements import announcers, condition, service_report
+from lbctl.analysis.announcements import announcers, condition
 from lbctl.analysis.explanation import Explanation, Step, with_causes
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.service_causes import SHOWN_MAX, Cause, Label
@@ -159,10 +159,7 @@ def _suspects(explanation: Explanation, facts: Facts) -> frozenset[str] | None:
         return endpoint_nodes or None
     if failures & _ABOUT_ITS_NODES:
         nodes = set(announcers(key, facts).layer2)
-        for status in facts.speakers.values():
-            report = service_report(key, status) or {}
-            if report.get("winner"):
-                nodes.add(report["winner"])
+        nodes.update(election.winner for election in facts.elections(key).values() if election.winner)
         return frozenset(nodes) or None
     return frozenset()
 

@@ -10,16 +10,27 @@ from config.gateway import GATEWAY
 from config.model import AddressRange, IPAddress
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.host import IpRange
 
 NODES_SHOWN = 5
+_NodesByReport = dict[tuple[str, str, str], set[str]]
 
 
 def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding]:
     """Yield the findings about the L2Advertisements of these IPs."""
-    for (name, gateway, problem), nodes in _grouped(facts, addresses, "problems", "gateway", "problem"):
+    failing: _NodesByReport = defaultdict(set)
+    asymmetric: _NodesByReport = defaultdict(set)
+    for node, report in facts.sections(lambda status: status.return_paths).items():
+        for entry in report.problems:
+            if _covers(entry, addresses):
+                failing[entry.advertisement, entry.gateway, entry.problem].add(node)
+        for span in report.asymmetric:
+            if _covers(span, addresses):
+                asymmetric[span.advertisement, span.interface, span.leaves_by].add(node)
+    for (name, gateway, problem), nodes in _listed(failing):
         yield Finding("LB131", f"replies for L2Advertisement {name} do not go through {gateway} on {nodes}: {problem}")
-    for (name, interface, leaves_by), nodes in _grouped(facts, addresses, "asymmetric", "interface", "leaves_by"):
+    for (name, interface, leaves_by), nodes in _listed(asymmetric):
         command = f"kubectl annotate --overwrite l2advertisements.metallb.io -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
         yield Finding(
             "LB130",
@@ -30,21 +41,16 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
 
 def is_in_effect(node: str, address: str, facts: Facts) -> bool:
     """Return whether a node has a gateway's rules for an IP, with which rp_filter passes the requests. Otherwise LB131 says why."""
-    paths = facts.speakers.get(node, {}).get("return_paths", {}).get("paths", ())
-    return any(_covers(span, [ip_address(address)]) for path in paths for span in path.get("ranges", ()))
+    report = facts.speaker(node).return_paths
+    paths = () if report is None else report.paths
+    return any(_covers(span, [ip_address(address)]) for path in paths for span in path.ranges)
 
 
-def _grouped(facts: Facts, addresses: Collection[IPAddress], kind: str, *fields: str) -> list[tuple[tuple[str, ...], str]]:
-    """Return the advertisement and these fields of each distinct report, with the nodes that make it."""
-    nodes: dict[tuple[str, ...], set[str]] = defaultdict(set)
-    for node, status in facts.speakers.items():
-        for report in status.get("return_paths", {}).get(kind, ()):
-            if _covers(report, addresses):
-                values = tuple(report[name] for name in ("advertisement", *fields))
-                nodes[values].add(node)
-    return [(key, join_limited(sorted(names), NODES_SHOWN)) for key, names in sorted(nodes.items())]
+def _listed(nodes: _NodesByReport) -> list[tuple[tuple[str, str, str], str]]:
+    """Return each distinct report, with the names of the nodes that make it."""
+    return [(report, join_limited(sorted(names), NODES_SHOWN)) for report, names in sorted(nodes.items())]
 
 
-def _covers(report: Status, addresses: Collection[IPAddress]) -> bool:
-    span = AddressRange(ip_address(report["first"]), ip_address(report["last"]))
+def _covers(report: IpRange, addresses: Collection[IPAddress]) -> bool:
+    span = AddressRange(ip_address(report.first), ip_address(report.last))
     return any(address in span for address in addresses)

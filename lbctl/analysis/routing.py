@@ -12,14 +12,12 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import Final, NamedTuple
 
-import msgspec
-
 from config.model import IPAddress
 from config.networks import Network
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
-from metallb_py.kernel.netlink.model import Survey, SurveyedLink
+from metallb_py.kernel.netlink.model import SurveyedLink
 
 _VPN_KINDS: Final = frozenset({"tun", "wireguard", "ovpn", "ovpn-dco", "ppp", "vti", "vti6", "xfrm"})
 _IPVS_LINK: Final = "kube-ipvs0"
@@ -70,11 +68,13 @@ def by_node(facts: Facts) -> Mapping[str, Routing]:
     """Return the routing of each node whose speaker reports it."""
     routings = {}
     for node, status in facts.speakers.items():
-        interfaces = status.get("interfaces") or {}
-        with suppress(msgspec.ValidationError, ValueError):
-            survey = msgspec.convert(status.get("routing"), Survey)
+        survey = status.routing
+        if survey is None:
+            continue
+        interfaces = status.interfaces or {}
+        with suppress(ValueError):
             routes = {ip_network(prefix): name for prefix, name in survey.routes.items()}
-            subnets = {name: tuple(map(ip_network, link["subnets"])) for name, link in interfaces.items()}
+            subnets = {name: tuple(map(ip_network, link.subnets)) for name, link in interfaces.items()}
             routings[node] = Routing(node, routes, survey.links, subnets)
     return routings
 

@@ -26,7 +26,7 @@ from lbctl.analysis import (
     sharing,
     writes,
 )
-from lbctl.analysis.announcements import Announcers, service_report
+from lbctl.analysis.announcements import Announcers
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service
@@ -85,19 +85,20 @@ def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
 
 def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Finding | None:
     """Return the speaker's own reason, if it announces the Service without this IP."""
-    status = facts.speakers.get(node, {})
-    report = service_report(key, status)
-    owned = status.get("plan", {}).get("owned")
-    if report is None or owned is None or not report["announcing"] or str(address) in owned:
+    plan = facts.speaker(node).plan
+    if plan is None or plan.owned is None or str(address) in plan.owned:
         return None
-    _, _, no_interface = report["detail"].partition(f"{address} is not announced: ")
-    if code := codes.of_reason(report["reason"]):
+    report = plan.services.get(key)
+    if report is None or not report.announcing:
+        return None
+    no_interface = report.without_interface.get(str(address))
+    if code := codes.of_reason(report.reason):
         number = code.number
     elif no_interface:
         number = "LB038"
     else:
         number = "LB044"
-    return Finding(number, f"{node} does not answer for {address}: {no_interface or report['detail']}")
+    return Finding(number, f"{node} does not answer for {address}: {no_interface or report.detail}")
 
 
 def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:

@@ -5,25 +5,37 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 
+from msgspec import UNSET
+
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.members import JOIN_ADVICE, non_members
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from metallb_py.status.steering import DirectReturnStatus, SteeringStatus
 
 NODES_SHOWN = 5
 SERVICES_SHOWN = 3
 SHARES_SHOWN = 20
 
 
-def _reports(facts: Facts) -> Mapping[str, Status]:
-    return {node: status["steering"] for node, status in sorted(facts.speakers.items()) if status.get("steering")}
+def _reports(facts: Facts) -> Mapping[str, SteeringStatus]:
+    return facts.sections(lambda status: status.steering or None)
+
+
+def _direct_returns(facts: Facts) -> Mapping[str, DirectReturnStatus]:
+    return facts.sections(lambda status: status.direct_server_return)
+
+
+def _without_report(facts: Facts) -> set[str]:
+    """Return the nodes whose speaker has responded, but of which it is unknown whether they steer."""
+    return {node for node, status in facts.speakers.items() if status.steering is UNSET}
 
 
 def _nodes_by_problem(facts: Facts) -> dict[str, list[str]]:
     """Return the reporting nodes by their problem, which is empty where steering works."""
     nodes: dict[str, list[str]] = defaultdict(list)
     for node, report in _reports(facts).items():
-        nodes[report["problem"]].append(node)
+        nodes[report.problem].append(node)
     return nodes
 
 
@@ -35,7 +47,7 @@ def _turned_on(facts: Facts) -> set[str]:
 def turned_off(facts: Facts) -> list[str]:
     """Return the nodes whose speaker runs without it."""
     with_pod = {pod.node for pod in facts.daemons_of("speaker") if pod.node}
-    with_speaker = with_pod.union(facts.speakers)
+    with_speaker = with_pod | (facts.speakers.keys() - _without_report(facts))
     return sorted(with_speaker - _turned_on(facts))
 
 
@@ -56,9 +68,8 @@ def _findings(facts: Facts) -> list[Finding]:
 
 def _return_routes(facts: Facts) -> Iterator[Finding]:
     unrouted: set[tuple[str, int]] = set()
-    for status in facts.speakers.values():
-        report = status.get("direct_server_return", {})
-        unrouted.update((node, version) for node, version in report.get("no_return_route", ()))
+    for report in _direct_returns(facts).values():
+        unrouted.update(report.no_return_route)
     for node, version in sorted(unrouted):
         yield Finding(
             "LB076",
@@ -69,9 +80,9 @@ def _return_routes(facts: Facts) -> Iterator[Finding]:
 
 def _arp_flux(facts: Facts) -> Iterator[Finding]:
     """Steering probes tell the other nodes the right MAC address, so this matters only without them."""
-    untested = [node for node, report in _reports(facts).items() if report.get("untested")]
+    untested = [node for node, report in _reports(facts).items() if report.untested]
     for node in untested:
-        pairs = facts.speakers[node].get("arp_flux", ())
+        pairs = facts.speakers[node].arp_flux or ()
         for interface, other in pairs[:1]:  # One example is enough, since the remedy is for the whole node.
             text = f"{node} also answers ARP for {interface} on {other}, where packets that other nodes forward may be lost."
             yield Finding("LB076", text, "Set net.ipv4.conf.all.arp_ignore=1 on all such nodes.", advisory=True)
@@ -80,7 +91,8 @@ def _arp_flux(facts: Facts) -> Iterator[Finding]:
 def check(facts: Facts) -> list[Finding] | str | None:
     """Return a finding for each reason why it does not work on some nodes; or why there is nothing to check."""
     if not _turned_on(facts):
-        return "traffic steering is not turned on" if facts.speakers else None
+        is_known = bool(facts.speakers) and facts.speakers.keys() <= set(turned_off(facts))
+        return "traffic steering is not turned on" if is_known else None
     return [*_findings(facts), *_arp_flux(facts)]
 
 
@@ -89,16 +101,17 @@ def not_checked(facts: Facts) -> list[str]:
     if _findings(facts):
         return []
     reasons = []
-    silent = sorted(_turned_on(facts) - _reports(facts).keys())
+    expected = _turned_on(facts) | _without_report(facts)
+    silent = sorted(expected - _reports(facts).keys())
     if silent:
         reasons.append(f"no report from {join_limited(silent, NODES_SHOWN)}")
     nodes_by_doubt: dict[str, list[str]] = defaultdict(list)
     for node, report in _reports(facts).items():
-        untested = report.get("untested", "the speaker is too old to test the network")
-        doubt = untested or report.get("presumed", "")
+        untested = "the speaker is too old to test the network" if report.untested is None else report.untested
+        doubt = untested or report.presumed
         nodes_by_doubt[doubt].append(node)
     reasons += [f"{join_limited(nodes, NODES_SHOWN)}: {doubt}" for doubt, nodes in nodes_by_doubt.items() if doubt]
-    return reasons
+    return reasons or facts.unreported("direct server return", lambda status: status.direct_server_return)
 
 
 def service_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
@@ -111,17 +124,17 @@ def service_notes(key: str, ips: Collection[str], announcers: Collection[str], f
     for node, report in _reports(facts).items():
         if node not in announcers:
             continue
-        shares = facts.speakers[node].get("direct_server_return", {}).get("shares", {})
-        divides = any(ip in shares for ip in ips)
-        if divides and report.get("presumed"):
-            yield f"{node}: {report['presumed']}"
-        avoided = ", ".join(f"{name}, which {why}" for name, why in report["avoided"].items())
-        if key in report["steered"]:
+        direct_return = facts.speaker(node).direct_server_return
+        divides = direct_return is not None and any(ip in direct_return.shares for ip in ips)
+        if divides and report.presumed:
+            yield f"{node}: {report.presumed}"
+        avoided = ", ".join(f"{name}, which {why}" for name, why in report.avoided.items())
+        if key in report.steered:
             yield f"{node} avoids the endpoints on {avoided}"
-        elif key in report["skipped"]:
-            yield f"{node} still uses the endpoints on {avoided}, because {report['skipped'][key]}"
+        elif key in report.skipped:
+            yield f"{node} still uses the endpoints on {avoided}, because {report.skipped[key]}"
         for ip in ips:
-            for previous, count in report["forwarded"].get(ip, {}).items():
+            for previous, count in report.forwarded.get(ip, {}).items():
                 if count:
                     yield f"{node} forwards {count} open connections for {ip} to {previous}"
     yield from _redirect_notes(key, facts)
@@ -131,11 +144,11 @@ def _redirect_notes(key: str, facts: Facts) -> Iterator[str]:
     """Yield where connections from a Service's Pods to other Pods are redirected, as for an ingress controller."""
     nodes_by_note: dict[str, list[str]] = defaultdict(list)
     for node, report in _reports(facts).items():
-        redirected = report.get("redirected", {})
-        if key not in redirected.get("from", ()):
+        redirected = report.redirected
+        if key not in redirected.clients:
             continue
-        for lost, services in redirected["to"].items():
-            why = report["avoided"].get(lost, "is avoided")
+        for lost, services in redirected.to.items():
+            why = report.avoided.get(lost, "is avoided")
             note = f"{lost} {why}, so connections to its Pods of {join_limited(services, SERVICES_SHOWN)} go to other Pods"
             nodes_by_note[note].append(node)
     for note, nodes in nodes_by_note.items():
@@ -145,8 +158,10 @@ def _redirect_notes(key: str, facts: Facts) -> Iterator[str]:
 def share_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
     """Yield each node's share of a Service with direct server return, or why one node serves it."""
     for node in sorted(announcers):
-        report = facts.speakers.get(node, {}).get("direct_server_return", {})
-        if why := report.get("obstacles", {}).get(key):
+        report = facts.speaker(node).direct_server_return
+        if report is None:
+            continue
+        if why := report.obstacles.get(key):
             yield f"{node} serves all connections: {why}"
         yield from _divisions(report, ips)
 
@@ -155,9 +170,8 @@ def bgp_share_notes(key: str, ips: Collection[str], facts: Facts) -> Iterator[st
     """Yield the same for BGP, where every node divides the connections, and each segment has its own shares."""
     nodes_by_obstacle: dict[str, list[str]] = defaultdict(list)
     notes: list[str] = []
-    for node, status in sorted(facts.speakers.items()):
-        report = status.get("direct_server_return", {})
-        if obstacle := report.get("obstacles", {}).get(key):
+    for node, report in _direct_returns(facts).items():
+        if obstacle := report.obstacles.get(key):
             nodes_by_obstacle[obstacle].append(node)
         notes += _divisions(report, ips)
     for obstacle, nodes in nodes_by_obstacle.items():
@@ -165,20 +179,22 @@ def bgp_share_notes(key: str, ips: Collection[str], facts: Facts) -> Iterator[st
     yield from dict.fromkeys(notes)
 
 
-def _divisions(report: Status, ips: Collection[str]) -> Iterator[str]:
+def _divisions(report: DirectReturnStatus, ips: Collection[str]) -> Iterator[str]:
     for ip in ips:
-        shares = report.get("shares", {}).get(ip)
+        shares = report.shares.get(ip)
         if not shares:
             continue
         holders = [f"{node} ({share:.0%})" for node, share in shares.items()]
         yield f"{ip} is served by {join_limited(holders, SHARES_SHOWN)}"
-        for node, reason in report["left_out"][ip].items():
+        for node, reason in report.left_out.get(ip, {}).items():
             yield f"{node} takes no share of {ip}: {reason}"
 
 
 def forwarded_to(node: str, facts: Facts) -> int | None:
     """Return how many open connections the other nodes forward to a node; None while they are not counted yet."""
+    if _without_report(facts) & _turned_on(facts):
+        return None
     counts = []
     for report in _reports(facts).values():
-        counts += [owners[node] for owners in report["forwarded"].values() if node in owners]
-    return None if None in counts else sum(counts)
+        counts += [owners[node] for owners in report.forwarded.values() if node in owners]
+    return None if None in counts else sum(filter(None, counts))

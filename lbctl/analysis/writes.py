@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from lbctl.analysis.findings import Finding
-from lbctl.facts.model import Facts, Status
+from lbctl.facts.model import Facts
+from lbctl.facts.statuses import AnyStatus, name_of
+from metallb_py.status.controller import ControllerStatus
+from metallb_py.status.daemon import PendingWrite, WriteQueue
+from metallb_py.status.speaker import SpeakerStatus
 
 FAILURES_MIN: Final = 3
 """Fewer failures in a row are ordinary, as when an API server restarts."""
@@ -13,8 +18,10 @@ FAILURES_MIN: Final = 3
 
 def of_service(key: str, facts: Facts) -> str:
     """Return why the controller cannot update a Service's status; empty if it reports no such thing."""
-    controller = facts.controller or {}
-    error = _error(controller.get("pending_writes", {}).get(key, {}))
+    queue = None if facts.controller is None else facts.controller.pending_writes
+    if queue is None or key not in queue:
+        return ""
+    error = _error(queue[key])
     if not error:
         return ""
     return f"the API server rejects the controller's status update: {error}"
@@ -30,21 +37,36 @@ def from_events(key: str, facts: Facts) -> str:
 
 
 def check(facts: Facts) -> list[Finding] | None:
-    """Return a finding for each daemon and kind of write that fails; None if no daemon responded."""
-    if not facts.statuses:
-        return None
+    """Return a finding for each daemon and kind of write that fails; None if that is unknown."""
     findings = []
+    all_known = bool(facts.statuses)
     for status in facts.statuses:
-        node = status.get("node") if status.get("component") == "speaker" else None
-        daemon = f"speaker on {node}" if node else "controller"
-        queues = {"Service statuses": status.get("pending_writes", {}), **status.get("pending_requests", {})}
-        for kind, queue in queues.items():
+        for kind, queue in _queues(status).items():
+            if queue is None:
+                all_known = False
+                continue
             errors = (_error(pending) for pending in queue.values())
             if first_error := next(filter(None, errors), ""):
-                finding = Finding("LB024", f"the {daemon} cannot write {kind.replace('_', ' ')}: {first_error}")
-                findings.append(finding.on(node) if node else finding)
-    return list(dict.fromkeys(findings))
+                finding = Finding("LB024", f"{name_of(status)} cannot write {kind.replace('_', ' ')}: {first_error}")
+                findings.append(finding.on(status.node) if isinstance(status, SpeakerStatus) else finding)
+    if findings or all_known:
+        return list(dict.fromkeys(findings))
+    return None
 
 
-def _error(pending: Status) -> str:
-    return str(pending["error"]) if pending.get("failures", 0) >= FAILURES_MIN else ""
+def _queues(status: AnyStatus) -> Mapping[str, WriteQueue | None]:
+    """Return a daemon's pending writes by kind; None where they are unknown."""
+    queues: dict[str, WriteQueue | None] = {}
+    if isinstance(status, ControllerStatus):
+        queues["Service statuses"] = status.pending_writes
+    if status.pending_requests is None:
+        queues["other objects"] = None
+    else:
+        queues |= status.pending_requests
+    return queues
+
+
+def _error(pending: PendingWrite) -> str:
+    if pending.failures < FAILURES_MIN:
+        return ""
+    return pending.error or ""

@@ -50,7 +50,7 @@ def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequ
     key = service_key(service, namespace)
     explanation = explain(key, facts, predict(facts))
     if explanation is None:
-        unread = not facts.has_read("services", key) and not facts.statuses
+        unread = not facts.has_read("services", key) and all(status.plan is None for status in facts.statuses)
         kind = "Service" if facts.has_read("services", key) else "LoadBalancer Service"
         message = f"cannot read Service {key}" if unread else f"{kind} {key} not found; check the namespace (-n)"
         print(format_message(f"lbctl: {message}"))

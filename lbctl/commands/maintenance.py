@@ -20,7 +20,7 @@ from config.model import EXCLUDE_LABEL
 from config.rules import MAINTENANCE
 from lbctl.analysis import steering
 from lbctl.facts import api, connect, daemons, installation
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, UnknownSections
 from lbctl.options import (
     EXIT_OK,
     EXIT_PROBLEM,
@@ -36,7 +36,6 @@ from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.resources import NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES
-from speaker.health import status as health_status
 
 POLL_S: Final = 0.2
 SUCCESSOR_WAIT_S: Final = 10.0
@@ -147,9 +146,8 @@ async def _wait_for_restarts(client: KubeClient, options: argparse.Namespace) ->
 def _restarting_nodes(facts: Facts) -> list[str]:
     """Return the nodes that have a stand-in, according to any speaker."""
     nodes: list[str] = []
-    for status in facts.speakers.values():
-        cluster_health = health_status.read(status)
-        nodes += [node for node, health in cluster_health.items() if health.restart.stand_in]
+    for cluster_health in facts.sections(lambda status: status.health).values():
+        nodes += [node for node, health in cluster_health.items() if health.stand_in]
     return nodes
 
 
@@ -205,8 +203,9 @@ async def _forwarded_connections(client: KubeClient, node: str, namespace: str) 
         return ""
     for _ in range(COUNT_ATTEMPTS):
         queried = await daemons.query(client, facts)
-        if queried.read_failures:
-            return f"open connections may still pass through it: cannot read {queried.read_failures[0]}"
+        unanswered = [failure for failure in queried.read_failures if not isinstance(failure, UnknownSections)]
+        if unanswered:
+            return f"open connections may still pass through it: cannot read {unanswered[0]}"
         count = steering.forwarded_to(node, queried)
         if count is not None:
             advice = "; repeat this command to count again" if count else ""

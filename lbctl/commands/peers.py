@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
 
-from lbctl.analysis.peers import all_known, findings, published, sessions
+from msgspec import UNSET
+
+from lbctl.analysis.peers import NodeProblem, Session, all_known, findings, published, sessions
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -15,45 +16,44 @@ from lbctl.output.formats import format_data, format_message, format_table
 HEADERS = ("NODE", "PEER", "ADDRESS", "ASN", "STATE", "PREFIXES", "REASON")
 
 
-def lines(entries: Iterable[Mapping[str, Any]], *, wide: bool = False) -> list[str]:
+def lines(entries: Iterable[Session | NodeProblem], *, wide: bool = False) -> list[str]:
     """Return the sessions as a table, followed by the problems of each node's peers. Pure."""
     entries = list(entries)
-    rows = [_row(entry) for entry in entries if "peer" in entry]
+    rows = [_row(entry) for entry in entries if isinstance(entry, Session)]
     printed = format_table(HEADERS, rows, wide=wide).splitlines()
     for text in _problem_texts(entries):
         printed += format_message(text).splitlines()
     return printed
 
 
-def _problem_texts(entries: Iterable[Mapping[str, Any]]) -> list[str]:
-    return [f"{entry['node']}: {entry['problem']}" for entry in entries if "problem" in entry]
+def _problem_texts(entries: Iterable[Session | NodeProblem]) -> list[str]:
+    return [f"{entry.node}: {entry.problem}" for entry in entries if isinstance(entry, NodeProblem)]
 
 
-def _row(session: Mapping[str, Any]) -> tuple[str, ...]:
-    node = session["node"] or "-"
-    address = session["address"]
+def _row(session: Session) -> tuple[str, ...]:
+    node = session.node or "-"
+    address = session.address
     if ":" in address:
         address = f"[{address}]"
-    asn = str(session["peer_asn"] or "any")
-    up = session["up"]
+    asn = str(session.peer_asn or "any")
+    up = session.up
     state = {True: "up", False: "down", None: "unknown"}[up]
     prefixes = ""
-    if "wanted" in session:
-        sent = session.get("sent", 0) if up else 0
-        prefixes = f"{sent}/{session['wanted']}"
-    why = ""
-    if not up:
-        why = session.get("cause") or session.get("reason") or ""
-    return node, session["peer"], f"{address}:{session['port']}", asn, state, prefixes, why
+    reported = session.reported
+    if reported is not None and reported.wanted is not UNSET:
+        sent = reported.sent if up else 0
+        prefixes = f"{sent}/{reported.wanted}"
+    why = "" if up else session.cause
+    return node, session.peer, f"{address}:{session.port}", asn, state, prefixes, why
 
 
 def render(facts: Facts, output: str) -> int:
     """Print the sessions; return the exit status: 0 all are established, 1 one is not, 2 unknown."""
-    entries = [*sessions(facts.statuses), *published(facts)]
+    entries: list[Session | NodeProblem] = [*sessions(facts.statuses), *published(facts)]
     problems = list(findings(facts))
     known = all_known(facts)
     if output in {"json", "yaml"}:
-        print(format_data(entries, output))
+        print(format_data([entry.as_data() for entry in entries], output))
     elif entries or problems:
         print("\n".join(lines(entries, wide=output == "wide")))
         listed = set(_problem_texts(entries))

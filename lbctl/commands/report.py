@@ -30,6 +30,7 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.resources import PODS
 from metallb_py.kube.transport import Request
+from metallb_py.status.speaker import SpeakerStatus
 
 REMOVED: Final = "(removed)"
 SECRET_FIELD: Final = re.compile(r"passw|secret|token|credential|private", re.IGNORECASE)
@@ -123,9 +124,9 @@ def _json_data(facts: Facts) -> dict[str, Any]:
     if facts.daemons is not None:
         data["daemons"] = [replace(daemon, arguments=tuple(redacted_arguments(daemon.arguments))) for daemon in facts.daemons]
     data["unread"] = facts.read_failures
-    for document in facts.statuses:
-        name = f"status/{document.get('component')}-{document.get('node', '')}"
-        data[name.rstrip("-")] = document
+    for daemon, document in zip(facts.statuses, facts.status_documents, strict=True):
+        name = f"speaker-{daemon.node}" if isinstance(daemon, SpeakerStatus) else "controller"
+        data[f"status/{name}"] = document
     return data
 
 

@@ -37,11 +37,11 @@ def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
     pools = compiled(facts).config.pools
     pool = next((str(name) for name, candidate in pools.items() if address in candidate), None)
     node = _node_with(address, facts)
-    controller = facts.controller or {}
-    retained = controller.get("plan", {}).get("kept_for_deleted", {})
-    kept_for = tuple(key for key, entry in retained.items() if str(address) in entry["addresses"])
+    plan = facts.controller_plan
+    retained = {} if plan is None else plan.kept_for_deleted
+    kept_for = tuple(key for key, entry in retained.items() if str(address) in entry.addresses)
     services = _services_with(address, facts)
-    known = bool(services or node) or facts.services is not None or bool(controller)
+    known = bool(services or node) or facts.services is not None or plan is not None
 
     prediction = predict(facts)
     explanations = (explain(key, facts, prediction) for key in services)
@@ -69,8 +69,8 @@ def _services_with(address: IPAddress, facts: Facts) -> list[str]:
     """Return the Services that have an IP, according to their status or to a daemon."""
     keys = set(services_by_address(facts).get(address, ()))
     for status in facts.statuses:
-        reports = status.get("plan", {}).get("services", {})
-        keys |= {key for key, report in reports.items() if str(address) in report["addresses"]}
+        if status.plan is not None:
+            keys |= {key for key, report in status.plan.services.items() if str(address) in report.addresses}
     return sorted(keys)
 
 
@@ -92,8 +92,9 @@ def render(facts: Facts, address: IPAddress, output: str) -> int:
     if output in {"json", "yaml"}:
         print(format_data({name: getattr(usage, name) for name in AddressUsage.__slots__}, output))
     else:
+        elections = [election for key in usage.services for election in facts.elections(key).values()]
         for sentence in usage.sentences:
-            print(format_message(ranking.reworded(sentence) if sys.stdout.isatty() else sentence))
+            print(format_message(ranking.reworded(sentence, elections) if sys.stdout.isatty() else sentence))
     if usage.services or usage.node:
         return EXIT_OK
     return EXIT_PROBLEM if usage.known else EXIT_ERROR

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from lbctl.analysis.events import TimelineEvent, timeline
 from lbctl.analysis.explanation import Explanation
@@ -12,8 +11,8 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.hops import PacketPath, follow
 from lbctl.analysis.members import Member, members
 from lbctl.analysis.overview import explanations, overview
-from lbctl.analysis.peers import all_known, all_sessions
-from lbctl.analysis.pools import PoolUsage
+from lbctl.analysis.peers import Session, all_known, all_sessions
+from lbctl.analysis.pools import PoolUsage, are_listed
 from lbctl.analysis.related import with_warnings
 from lbctl.facts.model import Facts
 
@@ -35,7 +34,7 @@ class View:
     pools: tuple[PoolUsage, ...]
     services: tuple[tuple[Explanation, PacketPath], ...]
     members: tuple[Member, ...]
-    sessions: tuple[Mapping[str, Any], ...]
+    sessions: tuple[Session, ...]
     moves: tuple[TimelineEvent, ...]
     unread: tuple[str, ...]
     complete: Mapping[str, bool]
@@ -63,7 +62,7 @@ def view(facts: Facts) -> View:
         moves=tuple(reversed(timeline(facts)[-MOVES_MAX:])),
         unread=tuple(map(str, facts.read_failures)),
         complete={
-            "pools": facts.objects_of("IPAddressPool") is not None or facts.controller is not None,
+            "pools": are_listed(facts),
             "addresses": facts.has_all_services,
             "speakers": facts.daemons is not None or bool(facts.speakers),
             "sessions": all_known(facts),

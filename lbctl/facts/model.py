@@ -8,19 +8,25 @@ reason.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import lru_cache
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
+from config.text import join_limited
+from lbctl.facts.statuses import AnyStatus, Decoded, decode, name_of
 from metallb_py.bootstrap.flags import is_on
 from metallb_py.kube import objects
+from metallb_py.status.controller import AllocationStatus, ControllerPlan, ControllerStatus
+from metallb_py.status.layer2 import ElectionStatus
+from metallb_py.status.speaker import SpeakerStatus
 
 Status = Mapping[str, Any]
-"""A /status document."""
+"""The JSON of a /status, before it is decoded."""
+Section = TypeVar("Section")
 TRANSITION_MAX_S: Final = 120
 """How long a Pod may take to start, with the pull of its image, or to stop. After that it is stuck."""
 
@@ -39,6 +45,12 @@ class ReadFailure:
     def crd_missing(self) -> bool:
         """Whether the cluster does not know this kind of object."""
         return self.why.endswith("CRD is not installed")
+
+
+class UnknownSections(ReadFailure):
+    """Sections that are absent or invalid in a /status which was otherwise read."""
+
+    __slots__ = ()
 
 
 class Transition(StrEnum):
@@ -271,7 +283,9 @@ class Facts:
     bgp: tuple[Announcement, ...] | None = None
     events: tuple[Event, ...] | None = None
     partial: NamespacedFacts = field(default_factory=NamespacedFacts)
-    statuses: tuple[Status, ...] = ()
+    statuses: tuple[AnyStatus, ...] = ()
+    status_documents: tuple[Status, ...] = ()
+    """The JSON of `statuses`, which `lbctl report` stores with whatever this release cannot decode."""
     read_failures: tuple[ReadFailure, ...] = ()
     silent: frozenset[str] = frozenset()
     uncontested: frozenset[str] = frozenset()
@@ -297,7 +311,7 @@ class Facts:
         """Whether all Services are known, from the API server or from a daemon."""
         if self.services is not None:
             return True
-        return any("plan" in status for status in self.statuses)
+        return any(status.plan is not None for status in self.statuses)
 
     @property
     def is_absent(self) -> bool:
@@ -368,22 +382,71 @@ class Facts:
         return pod.transition is not Transition.NONE and is_recent
 
     @property
-    def controller(self) -> Status | None:
+    def controller(self) -> ControllerStatus | None:
         """The /status of the controller; the leader's if there are several."""
-        controllers = [status for status in self.statuses if status.get("component") == "controller"]
+        controllers = [status for status in self.statuses if isinstance(status, ControllerStatus)]
         for status in controllers:
-            if status.get("world", {}).get("leads", True):
+            if status.world is None or status.world.leads:
                 return status
         return controllers[0] if controllers else None
 
     @property
-    def speakers(self) -> Mapping[str, Status]:
+    def speakers(self) -> Mapping[str, SpeakerStatus]:
         """The /status of each speaker that responded, by node."""
-        return {str(status.get("node", "?")): status for status in self.statuses if status.get("component") != "controller"}
+        return {status.node: status for status in self.statuses if isinstance(status, SpeakerStatus)}
+
+    @property
+    def controller_plan(self) -> ControllerPlan | None:
+        """The controller's decisions; None if they are unknown."""
+        controller = self.controller
+        return None if controller is None else controller.plan
+
+    def speaker(self, node: str) -> SpeakerStatus:
+        """Return the /status of a node's speaker. If that has not responded, all sections are unknown."""
+        return self.speakers.get(node) or SpeakerStatus(node=node)
+
+    def sections(self, select: Callable[[SpeakerStatus], Section | None]) -> dict[str, Section]:
+        """Return one section of /status for each node where it is known, sorted by node."""
+        selected = {node: select(status) for node, status in sorted(self.speakers.items())}
+        return {node: section for node, section in selected.items() if section is not None}
+
+    def unreported(self, what: str, select: Callable[[SpeakerStatus], object]) -> list[str]:
+        """Return a message if some speakers have responded without a section, which `what` describes."""
+        nodes = sorted(self.speakers.keys() - self.sections(select).keys())
+        return [f"{what}: no report from {join_limited(nodes, 5)}"] if nodes else []
+
+    def elections(self, key: str) -> dict[str, ElectionStatus]:
+        """Return the speakers' decisions about the Service namespace/name, by node."""
+        plans = self.sections(lambda status: status.plan)
+        return {node: plan.services[key] for node, plan in plans.items() if key in plan.services}
+
+    def allocation(self, key: str) -> AllocationStatus | None:
+        """Return the controller's decision about the Service namespace/name, if it reports one."""
+        plan = self.controller_plan
+        return None if plan is None else plan.services.get(key)
 
     def with_statuses(self, statuses: Iterable[Status], read_failures: Iterable[ReadFailure]) -> Facts:
-        """Return a copy with these /status documents and read failures added."""
-        return replace(self, statuses=(*self.statuses, *statuses), read_failures=(*self.read_failures, *read_failures))
+        """Return a copy with these read failures, and with these /status documents, which it decodes."""
+        documents = tuple(statuses)
+        decoded = [decode(document) for document in documents]
+        return replace(
+            self,
+            statuses=(*self.statuses, *(status for status, _ in decoded)),
+            status_documents=(*self.status_documents, *documents),
+            read_failures=(*self.read_failures, *read_failures, *_unknown_sections(decoded)),
+        )
+
+
+def _unknown_sections(decoded: Iterable[Decoded]) -> Iterator[ReadFailure]:
+    """Yield one failure for each reason why sections are unknown."""
+    keys = defaultdict(set)
+    daemons = defaultdict(set)
+    for status, unknown in decoded:
+        for key, why in unknown.items():
+            keys[why].add(key)
+            daemons[why].add(name_of(status))
+    for why, names in daemons.items():
+        yield UnknownSections(f"{join_limited(sorted(keys[why]), 5)} in /status of {join_limited(sorted(names), 3)}", why)
 
 
 def labels_of(views: Iterable[objects.View] | None) -> dict[str, dict[str, str]]:

@@ -16,6 +16,7 @@ from lbctl.facts.model import Daemon, Facts
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
+from metallb_py.status.speaker import SpeakerStatus
 
 PROBER: Final = ServiceAccount(
     "network-asker", "Role asker of manifests/components/asking", "manifests/components/asking/asker.yaml"
@@ -42,14 +43,17 @@ async def connect(client: KubeClient, facts: Facts) -> tuple[Facts, Mapping[str,
 
 
 def _connect_by_socket(facts: Facts) -> tuple[Facts, Mapping[str, Sender]]:
-    speakers = {}
+    senders = {}
     for path in facts.sockets:
-        statuses, _ = sockets.query([path])
-        for status in statuses:
-            if status.get("component") == "speaker":
-                speakers[path] = status
-    senders = {str(status.get("node")): partial(_send_by_socket, path) for path, status in speakers.items()}
-    return facts.with_statuses(list(speakers.values()), ()), senders
+        documents, _ = sockets.query([path])
+        if not documents:
+            continue
+        with_daemon = facts.with_statuses(documents, ())
+        status = with_daemon.statuses[-1]
+        if isinstance(status, SpeakerStatus):
+            senders[status.node] = partial(_send_by_socket, path)
+            facts = with_daemon
+    return facts, senders
 
 
 async def probe(node: str, send: Sender, targets: Sequence[tuple[str, int]]) -> Sequence[Mapping[str, Any]] | str:

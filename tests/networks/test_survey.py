@@ -5,15 +5,17 @@ import socket
 from ipaddress import ip_address
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from lab.network.setns import inside
 from lbctl.analysis import routing
-from lbctl.facts.model import Facts
 from metallb_py.kernel.netlink import survey
+from metallb_py.status.host import InterfaceStatus
+from metallb_py.status.speaker import SpeakerStatus
+from tests.support.lbctl.clusters import of_daemons
 from tests.support.networks.hosts import ip, nft, sysctl
 from tests.support.networks.rack import CLIENT, CLIENT4, CLIENT6, NODE, POD, SWITCH, VIP4, VIP6, add_node_ips
+from tests.support.status_documents import as_document
 
 pytestmark = pytest.mark.needs("root", "nft")
 ENDPOINT = ip_address("198.18.0.1")
@@ -24,10 +26,10 @@ KUBE_PROXY = f"""table ip kube-proxy {{
 
 
 def as_lbctl_sees_it(interface):
-    interfaces = {interface: {"subnets": ["192.0.2.0/24", "2001:db8::/64"]}}
-    encoded = msgspec.json.encode(asyncio.run(survey.read()))
-    status = {"node": "n1", "routing": msgspec.json.decode(encoded), "interfaces": interfaces}
-    return routing.by_node(Facts(statuses=(status,)))["n1"]
+    subnets = ["192.0.2.0/24", "2001:db8::/64"]
+    interfaces = {interface: InterfaceStatus(mac="", carrier=True, rp_filter=0, subnets=subnets, routed_elsewhere=[])}
+    status = as_document(SpeakerStatus(node="n1", routing=asyncio.run(survey.read()), interfaces=interfaces))
+    return routing.by_node(of_daemons((status,)))["n1"]
 
 
 def plug_in():

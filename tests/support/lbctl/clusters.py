@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any
 
 from lbctl.facts.api import facts_of, kinds
@@ -98,6 +100,16 @@ def a_cluster(*documents: dict[str, Any], unread: str = "", statuses: tuple[Stat
         found[kind] = None if kind in unread.split() else tuple(resource.from_mapping(one) for one in some)
     read_failures = [ReadFailure(f"{kind} objects", "you may not list them") for kind in unread.split()]
     return facts_of(found, HOME, read_failures).with_statuses(statuses, ())
+
+
+def of_daemons(statuses: Iterable[Status], **facts: Any) -> Facts:
+    """What lbctl knows if it has read only these /status documents."""
+    return Facts(**facts).with_statuses(statuses, ())
+
+
+def with_only(facts: Facts, statuses: Iterable[Status]) -> Facts:
+    """The same cluster with other /status documents."""
+    return replace(facts, statuses=(), status_documents=()).with_statuses(statuses, ())
 
 
 def everywhere(text: str) -> Facts:

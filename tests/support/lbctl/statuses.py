@@ -5,16 +5,53 @@ from typing import Any
 NO_ONE: dict[str, Any] = {"announcing": False, "winner": None, "ranking": [], "interfaces": []}
 UP = {"address": "192.0.2.1", "port": 179, "peer_asn": 64513, "up": True, "sent": 2, "wanted": 2, "reason": "", "cause": ""}
 DOWN = {**UP, "up": False, "sent": 2, "reason": "it closed", "cause": "it refuses connections to port 179"}
+STEERING = {"problem": "", "untested": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
+_DAEMON = {
+    "tasks": 1,
+    "stale_views": {},
+    "pending_requests": {},
+    "failures": {"total": 0, "failing": 0, "objects": []},
+    "world": {},
+    "plan": {"services": {}},
+}
+IDLE_CONTROLLER = _DAEMON | {
+    "component": "controller",
+    "problems": [],
+    "pending_writes": {},
+    "pending_pool_removal": False,
+    "pending_pool_statuses": [],
+    "pending_remembered": [],
+    "failed_writes": {},
+}
+IDLE_SPEAKER = _DAEMON | {
+    "component": "speaker",
+    "takeovers": [],
+    "gossip": {},
+    "bgp": {"peers": {}},
+    "bfd": {},
+    "health": {},
+    "probes": {},
+    "impairments": {},
+    "interfaces": {},
+    "arp_flux": [],
+    "strict_arp_off": None,
+    "bound_ips": [],
+    "return_paths": {},
+    "direct_server_return": {},
+    "steering": None,
+    "fast_failover": None,
+}
+"""It has no revision, so lbctl takes some facts from its sentences."""
 
 
 def controller(**service: Any) -> dict[str, Any]:
     said = {"addresses": ["192.0.2.1"], "pool": "public", "reason": "KEPT", "detail": "it holds it already"}
-    return {"component": "controller", "plan": {"services": {"default/web": said | service}}}
+    return IDLE_CONTROLLER | {"plan": {"services": {"default/web": said | service}}}
 
 
 def speaker(node: str, **service: Any) -> dict[str, Any]:
     said = {"addresses": ["192.0.2.1"], "reason": "LOST_ELECTION", "detail": "b is first of b, a"} | NO_ONE
-    return {"component": "speaker", "node": node, "plan": {"services": {"default/web": said | service}}}
+    return IDLE_SPEAKER | {"node": node, "plan": {"services": {"default/web": said | service}}}
 
 
 def bgp(node: str, peer: dict[str, Any], *problems: str, prefixes: tuple[str, ...] = ("192.0.2.1/32",)) -> dict[str, Any]:

@@ -90,7 +90,7 @@ def owner(*documents, winner="n1", nodes=NODES, owned=(ADDRESS,), detail="n1 is 
     statuses = {
         node: speaker(node, announcing=node == winner, winner=winner, reason="WON_ELECTION", detail=detail)
         | view(*["alive"] * len(nodes))
-        | {"world": {"links": [{"mac": f"mac-{node}"}, {"mac": f"second-{node}"}]}}
+        | {"world": {"links": [{"name": "eth0", "mac": f"mac-{node}"}, {"name": "eth1", "mac": f"second-{node}"}]}}
         | {"probes": {"ever_answered": True}, "strict_arp_off": False}
         for node in nodes
     }

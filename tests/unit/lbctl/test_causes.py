@@ -15,6 +15,7 @@ from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_node, a_pod, an_object, announced
 from tests.support.lbctl.statuses import speaker
 from tests.unit.lbctl.faults import FAULTS, cluster_with, view
+from tests.unit.lbctl.situations import ETH
 
 Object = dict[str, Any]
 SILENT = {"type": "Ready", "status": "Unknown", "message": "Kubelet stopped posting node status."}
@@ -71,7 +72,7 @@ def with_third(*documents: Object, own: Object | None = None) -> Facts:
 
 
 UNREADY = pods(a_pod("speaker", "n3", ready=False))
-UNPLUGGED = {"eth0": {"carrier": False, "subnets": ["192.0.2.0/24"]}, "wg0": {"carrier": True, "subnets": ["198.51.100.0/24"]}}
+UNPLUGGED = {"eth0": ETH | {"carrier": False}, "wg0": ETH | {"subnets": ["198.51.100.0/24"]}}
 CAUSES: dict[str, tuple[str, str, Facts]] = {
     "a dead node": ("LB057", "n3 is NotReady: Kubelet stopped posting", with_third(*nodes(SILENT), *UNREADY)),
     "a node that has just died": ("LB057", "n3 answers neither", replace(with_third(), silent=frozenset({"n3"}))),

@@ -30,7 +30,7 @@ def a_peer(name: str = "tor", **spec: Any) -> dict[str, Any]:
 
 def speaker_status(node: str, **site: Any) -> dict[str, Any]:
     known = as_document(node_facts_status.write(NodeFacts(node=node, namespace="")))
-    return {"component": "speaker", "node": node, "bgp": {"site": {**known, **site}}}
+    return {"component": "speaker", "node": node, "bgp": {"peers": {}, "site": {**known, **site}}}
 
 
 def routers_after(*statuses: dict[str, Any], **spec: Any) -> Any:
@@ -160,6 +160,7 @@ def test_a_value_of_the_wrong_type_is_named_with_its_line(tmp_path: Path, capsys
 
 def test_recreated_pool_predicts_previous_ips() -> None:
     plan = {
+        "services": {},
         "previous_addresses": {"default/web": {"addresses": ["192.0.2.15"], "for_s": 60}},
         "kept_for_deleted": {"default/gone": {"addresses": ["192.0.2.10"], "for_s": 60}},
     }
@@ -176,7 +177,7 @@ def test_an_ip_of_a_manual_pool_is_predicted_to_return_unless_the_request_change
     site.pools(public="192.0.2.10-192.0.2.20")
     site.put(builders.a_service(holds="192.0.2.15", wants_pool=wants_pool))
     site.pools()
-    plan = {"previous_addresses": as_document(status_view.previous(site.planner.retention, site.now))}
+    plan = {"services": {}, "previous_addresses": as_document(status_view.previous(site.planner.retention, site.now))}
     service = a_service("web", "", annotations={"metallb.io/address-pool": wants_pool or ""})
     facts = a_cluster(service, statuses=({"component": "controller", "plan": plan},))
     files = [a_pool(autoAssign=False), a_pool("private", "198.51.100.0/28")]

@@ -6,7 +6,6 @@ import http.client
 import threading
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
 from html.parser import HTMLParser
 
 import pytest
@@ -16,7 +15,7 @@ from lbctl.dashboard.server import OVERDUE_S, DashboardServer
 from lbctl.dashboard.view import view
 from lbctl.facts.model import Facts
 from tests.support.config.hostile import TEXTS
-from tests.support.lbctl.clusters import a_cluster, a_service, assigned, everywhere
+from tests.support.lbctl.clusters import a_cluster, a_service, assigned, everywhere, with_only
 from tests.unit.lbctl.faults import FAULTS, cluster_with
 
 
@@ -60,7 +59,7 @@ def test_page_has_all_sections() -> None:
 )
 def test_direct_server_return_shows_the_shares_or_why_there_are_none(report: dict[str, object], said: str) -> None:
     facts = cluster_with()
-    facts = replace(facts, statuses=tuple({**one, "direct_server_return": report} for one in facts.statuses))
+    facts = with_only(facts, tuple({**one, "direct_server_return": report} for one in facts.status_documents))
     assert said in Elements(html(facts)).said
 
 

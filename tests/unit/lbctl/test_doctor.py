@@ -17,6 +17,7 @@ from tests.support.lbctl.clusters import (
     a_cluster,
     a_service,
     an_object,
+    with_only,
 )
 from tests.support.lbctl.statuses import UP, bgp, controller, speaker
 from tests.unit.lbctl.faults import FAULTS, a_foreign_pod, cluster_with, view
@@ -66,9 +67,7 @@ NOT_A_FAULT: dict[str, tuple[str, Facts]] = {
     ),
     "each load balancer has its class": (
         "LB062",
-        replace(
-            cluster_with(a_foreign_pod("rancher/klipper-lb:v0.4")), statuses=(controller() | {"world": {"lb_class": "ours"}},)
-        ),
+        with_only(cluster_with(a_foreign_pod("rancher/klipper-lb:v0.4")), (controller() | {"world": {"lb_class": "ours"}},)),
     ),
 }
 

@@ -12,14 +12,14 @@ from lbctl.analysis.explanation import Explanation, explain
 from lbctl.commands import explain as cli_explain
 from lbctl.commands.explain import service_key
 from lbctl.facts import sockets as cli_sockets
-from lbctl.facts.model import Facts
 from lbctl.facts.sockets import find_sockets
 from speaker.gossip.key_mismatch import mismatch_message as sentence_about
+from tests.support.lbctl.clusters import of_daemons
 from tests.support.lbctl.statuses import controller, speaker
 
 
 def sentence(*statuses: dict[str, Any]) -> str:
-    explanation = explain("default/web", Facts(statuses=statuses))
+    explanation = explain("default/web", of_daemons(statuses))
     assert isinstance(explanation, Explanation)
     return explanation.sentence
 
@@ -55,7 +55,7 @@ def test_ip_warning_is_shown() -> None:
     ],
 )
 def test_a_warning_gets_its_code_by_reason_or_from_the_text_of_older_releases(report: dict[str, Any], codes: list[str]) -> None:
-    found = explain("default/web", Facts(statuses=(controller(**report), speaker("b", announcing=True))))
+    found = explain("default/web", of_daemons((controller(**report), speaker("b", announcing=True))))
     assert found is not None
     assert [one.code for one in (*found.findings, *found.warnings)] == codes
 
@@ -94,21 +94,21 @@ def test_stale_watch_is_reported_for_unknown_service(
 ) -> None:
     statuses = [speaker("a") | {"stale_views": {"Service": 431}}, speaker("b") | {"stale_views": {}}, controller()]
     for name in ("web", "new"):
-        cli_explain.render(Facts(statuses=tuple(statuses)), name, "default", "text")
+        cli_explain.render(of_daemons(tuple(statuses)), name, "default", "text")
         assert "a has received no Service updates for 431 s" in capsys.readouterr().out
 
 
 def test_key_mismatch_is_reported_once_with_remedy(capsys: pytest.CaptureFixture[str]) -> None:
     line = sentence_about(NodeName("odd"))
     statuses = tuple(speaker(name) | {"gossip": {"other_key": {"odd": line}}} for name in "ab")
-    cli_explain.render(Facts(statuses=statuses), "web", "default", "text")
+    cli_explain.render(of_daemons(statuses), "web", "default", "text")
     _sentence, *hops = capsys.readouterr().out.splitlines()
     assert " ".join(hops).count(line) == 1
     assert "same Secret" in line
 
 
 def test_an_unknown_service_has_no_explanation() -> None:
-    assert explain("default/other", Facts(statuses=(controller(), speaker("a")))) is None
+    assert explain("default/other", of_daemons((controller(), speaker("a")))) is None
 
 
 @pytest.mark.parametrize(

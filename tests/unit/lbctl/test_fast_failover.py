@@ -8,6 +8,7 @@ import pytest
 
 from lbctl.analysis.checks import run_checks
 from tests.support.lbctl.clusters import a_cluster, a_pod
+from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
 
 READY = {"permitted": True, "unanswered": []}
 OFF, DOWN, OLDER, NO_MEMBERLIST = "off", "down", "older release", None
@@ -54,7 +55,7 @@ def test_each_obstacle_is_named(speakers: list[Any], status: str, warning: str) 
     ],
 )
 def test_only_members_count_for_fast_failover_and_steering(clusters: list[str], failover: str, steering: str) -> None:
-    working = {"component": "speaker", "fast_failover": READY, "steering": {"problem": "", "untested": ""}}
+    working = IDLE_SPEAKER | {"fast_failover": READY, "steering": STEERING}
     statuses = tuple(
         working | {"node": node, "gossip": {"members": [{"name": name, "state": "alive"} for name in cluster]}}
         for cluster in map(str.split, clusters)
@@ -66,7 +67,7 @@ def test_only_members_count_for_fast_failover_and_steering(clusters: list[str], 
 
 
 def test_a_warning_about_steering_does_not_say_that_it_works() -> None:
-    status = {"component": "speaker", "node": "n1", "steering": {"problem": "an eBPF proxy bypasses nftables", "untested": ""}}
+    status = {"component": "speaker", "node": "n1", "steering": STEERING | {"problem": "an eBPF proxy bypasses nftables"}}
     results = run_checks(a_cluster(a_pod("speaker", "n1"), statuses=(status,)))
     (result,) = (result for result in results if result.claim == "traffic steering works on every node")
     assert (result.status, result.title) == ("WARN", "traffic steering is off or limited on some nodes")

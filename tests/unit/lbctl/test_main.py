@@ -91,8 +91,8 @@ def test_waiting_shows_progress_and_ctrl_c_ends_it(subcommand: str) -> None:
     assert b"Traceback" not in shown
 
 
-@pytest.mark.parametrize("body", [b"[]", b"<html>", b'{"component": "speaker", "plan": 7}'])
-def test_a_malformed_status_is_an_error_message(body: bytes, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("body", "lines"), [(b"[]", 1), (b"<html>", 1), (b'{"component": "speaker", "plan": 7}', 3)])
+def test_a_malformed_status_is_an_error_message(lines: int, body: bytes, tmp_path: Path) -> None:
     with socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as daemon:
         daemon.settimeout(PATIENCE_S)
         with subprocess.Popen([*LBCTL, "status", "--s", tmp_path / "s"], stderr=subprocess.PIPE) as process:
@@ -100,7 +100,7 @@ def test_a_malformed_status_is_an_error_message(body: bytes, tmp_path: Path) -> 
                 connection.recv(4096)
                 connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n" + body)
             _, error = process.communicate()
-    assert (process.returncode, len(error.splitlines())) == (2, 1)
+    assert (process.returncode, len(error.splitlines())) == (2, lines)
 
 
 def test_explain_prints_a_code_as_json(capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,6 +13,7 @@ from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health import status as health_status
 from tests.support.lbctl.clusters import ADDRESS, a_cluster, a_node, a_service, an_advertisement, endpoints
 from tests.support.lbctl.statuses import DOWN, UP, bgp, speaker
+from tests.support.status_documents import as_document
 from tests.unit.lbctl.faults import cluster_with, view
 from tests.unit.lbctl.situation_runs import run_doctor, run_explain, run_probe
 from tests.unit.lbctl.situations import (
@@ -87,7 +88,7 @@ def test_a_bridge_also_drops_what_a_bgp_router_sends(capsys):
 
 def test_a_node_that_does_not_forward_is_told_why(capsys):
     health = health_status.write({"n1": NodeHealth(faults=(Fault(Check.NOT_FORWARDING, SUBNET),))})
-    facts = owner(**node(links=BRIDGE), health=json.loads(json.dumps(health)))
+    facts = owner(**node(links=BRIDGE), health=as_document(health))
     _, findings = said(run_doctor, Row("", "", facts), capsys)
     assert any(finding.startswith("LB075 Node n1") and "the bridge eth0" in finding for finding in findings)
 

@@ -13,8 +13,8 @@ from lbctl.analysis.explanation import explain
 from lbctl.analysis.peers import sessions
 from lbctl.commands import peers
 from lbctl.commands.peers import lines
-from lbctl.facts.model import Facts, ReadFailure
-from tests.support.lbctl.clusters import an_object
+from lbctl.facts.model import ReadFailure
+from tests.support.lbctl.clusters import an_object, of_daemons
 from tests.support.lbctl.statuses import DOWN, UP, bgp, controller, speaker
 from tests.unit.lbctl.faults import cluster_with
 from tests.unit.lbctl.situations import a_peer
@@ -22,7 +22,7 @@ from tests.unit.lbctl.situations import a_peer
 
 def test_lists_sessions_with_down_reason() -> None:
     six = {**UP, "address": "2001:db8::1", "peer_asn": None}
-    found = sessions([bgp("b", DOWN), controller(), bgp("a", six, "BGPPeer x: no VRF")])
+    found = sessions(of_daemons([bgp("b", DOWN), controller(), bgp("a", six, "BGPPeer x: no VRF")]).statuses)
     assert lines(found) == [
         "NODE  PEER    ADDRESS            ASN    STATE  PREFIXES  REASON",
         "a     router  [2001:db8::1]:179  any    up     2/2",
@@ -33,25 +33,25 @@ def test_lists_sessions_with_down_reason() -> None:
 
 @pytest.mark.parametrize(("peer", "status"), [(UP, 0), (DOWN, 1)])
 def test_exit_status_reflects_session_state(capsys: pytest.CaptureFixture[str], peer: dict[str, Any], status: int) -> None:
-    facts = Facts(statuses=(bgp("a", peer),), read_failures=(ReadFailure("/b.sock", "refused"),))
+    facts = of_daemons((bgp("a", peer),), read_failures=(ReadFailure("/b.sock", "refused"),))
     assert peers.render(facts, "text") == status
     assert peers.render(facts, "json") == status
     assert '"peer": "router"' in capsys.readouterr().out
 
 
 def test_bgp_advertised_service_is_announced() -> None:
-    found = explain("default/web", Facts(statuses=(controller(), bgp("b", UP), bgp("a", UP), bgp("c", DOWN))))
+    found = explain("default/web", of_daemons((controller(), bgp("b", UP), bgp("a", UP), bgp("c", DOWN))))
     assert found is not None
     assert found.sentence == "default/web has 192.0.2.1 from pool public, announced over BGP: advertised to router by a and b."
     assert (found.announced_by, found.routers, found.reason) == (None, {"router": ["a", "b"]}, "BGP_ANNOUNCED")
 
 
 def test_a_service_may_be_announced_by_both_protocols_or_by_none() -> None:
-    owner = bgp("b", UP) | speaker("b", announcing=True, detail="b is alone")
-    found = explain("default/web", Facts(statuses=(controller(), owner)))
+    owner = bgp("b", UP) | {"plan": speaker("b", announcing=True, detail="b is alone")["plan"]}
+    found = explain("default/web", of_daemons((controller(), owner)))
     assert found is not None
     assert found.sentence.endswith("announced by b: b is alone. BGP: advertised to router by b.")
-    silent = explain("default/web", Facts(statuses=(controller(), bgp("b", UP, prefixes=()))))
+    silent = explain("default/web", of_daemons((controller(), bgp("b", UP, prefixes=()))))
     assert silent is not None
     assert silent.sentence.endswith(
         "its announcement status is unknown. b does not announce it: no L2Advertisement."

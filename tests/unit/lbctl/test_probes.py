@@ -12,7 +12,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.probes import MAX_TARGETS, Probe, evaluate, plan
 from lbctl.commands import doctor
 from lbctl.facts.model import Facts
-from tests.support.lbctl.clusters import a_cluster, a_service, an_object, announced, endpoints
+from tests.support.lbctl.clusters import a_cluster, a_service, an_object, announced, endpoints, of_daemons
 from tests.support.lbctl.statuses import speaker
 
 NODES = ("n1", "n2", "n3")
@@ -156,8 +156,8 @@ SUBNET = ["192.0.2.0/24"]
 def test_silence_is_explained_by_the_owners_interface(interface: dict[str, Any], replies: list[Any], code: str) -> None:
     healthy = {"mac": OWNER, "carrier": True, "rp_filter": 0, "subnets": SUBNET, "routed_elsewhere": []}
     interfaces = {"eth0": healthy | {"mac": SPEAKER, "subnets": ["198.51.100.0/24"]}, "eth1": healthy | interface}
-    status = speaker("n1") | {"interfaces": interfaces, "plan": {"owned": {ASKED.address: list(interfaces)}}}
+    status = speaker("n1") | {"interfaces": interfaces, "plan": {"services": {}, "owned": {ASKED.address: list(interfaces)}}}
     answer = {"replies": replies, "all_known": True, "connection": {"said": "nothing"}}
-    result = evaluate(Facts(statuses=(status, PROVEN)), [("n2", ASKED, answer)])
+    result = evaluate(of_daemons((status, PROVEN)), [("n2", ASKED, answer)])
     assert [one.code for one in result.findings + result.warnings] == [code]
     assert result.status == ("FAIL" if code in {"LB073", "LB074"} else "WARN")

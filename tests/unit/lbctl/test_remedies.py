@@ -6,7 +6,7 @@ import pytest
 
 from lbctl.analysis.checks import run_checks
 from lbctl.commands import explain
-from lbctl.facts.model import Environment, Facts
+from lbctl.facts.model import Environment
 from tests.support.lbctl.clusters import (
     ADDRESS,
     a_cluster,
@@ -18,6 +18,7 @@ from tests.support.lbctl.clusters import (
     announced,
     assigned,
     endpoints,
+    of_daemons,
 )
 from tests.support.lbctl.statuses import controller
 
@@ -105,6 +106,6 @@ def test_the_holder_of_a_requested_ip_should_move_unless_it_requests_it_too(expl
 @pytest.mark.parametrize(("proxy", "words"), [({}, "--ipvs-strict-arp"), ({"mode": "ipvs"}, "ConfigMap"), (None, "ConfigMap")])
 def test_the_remedy_for_strict_arp_names_the_flag_if_there_is_no_configmap(proxy, words):
     speaker = {"component": "speaker", "node": "n1", "strict_arp_off": True}
-    facts = Facts(statuses=(speaker,), environment=Environment(proxy=proxy))
+    facts = of_daemons((speaker,), environment=Environment(proxy=proxy))
     (finding,) = (one for result in run_checks(facts, before=True) for one in result.findings if one.code == "LB060")
     assert words in finding.remedy

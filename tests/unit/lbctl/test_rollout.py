@@ -12,7 +12,18 @@ from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import TRANSITION_MAX_S, Environment, Facts, Workload
 from lbctl.facts.rollout import REVISION_LABEL, parse
 from metallb_py.kube.resources import CONTROLLER_REVISIONS, DAEMON_SETS, PODS
-from tests.support.lbctl.clusters import a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, an_object, endpoints
+from tests.support.lbctl.clusters import (
+    a_cluster,
+    a_node,
+    a_pod,
+    a_pool,
+    a_service,
+    an_advertisement,
+    an_object,
+    endpoints,
+    with_only,
+)
+from tests.support.lbctl.statuses import IDLE_SPEAKER, UP
 
 
 def metadata(revision: str) -> dict:
@@ -111,7 +122,7 @@ def replacing(component, container, age_s, *documents, **pod_metadata):
     pod["metadata"] |= pod_metadata
     states = {"n1": "alive", "n2": "left" if component == "speaker" else "alive", "n3": "alive"}
     gossip = {"members": [{"name": name, "state": state} for name, state in states.items()]}
-    statuses = tuple({"component": "speaker", "node": node, "gossip": gossip} for node in ("n1", "n3"))
+    statuses = tuple(IDLE_SPEAKER | {"node": node, "gossip": gossip} for node in ("n1", "n3"))
     return replace(
         a_cluster(*pods.values(), a_pool(), an_advertisement(), *documents, statuses=statuses), read_at=CREATED_AT + age_s
     )
@@ -162,11 +173,10 @@ def test_a_new_speaker_on_a_node_that_is_down_fails_at_once(capsys):
 def test_the_bgp_session_of_a_starting_speaker_is_no_failure(responds, capsys):
     peer = an_object("BGPPeer", "tor", spec={"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"})
     facts = replacing("speaker", CREATING, 5, peer | {"apiVersion": "metallb.io/v1beta2"})
-    session = {"up": True, "address": "192.0.2.1"}
-    statuses = [status | {"bgp": {"peers": {"tor": session}}} for status in facts.statuses]
+    statuses = [status | {"bgp": {"peers": {"tor": UP}}} for status in facts.status_documents]
     if responds:
-        statuses.append({"component": "speaker", "node": "n2", "bgp": {"peers": {"tor": session | {"up": False}}}})
-    assert examined(replace(facts, statuses=tuple(statuses)), capsys)[:2] == (0, set())
+        statuses.append(IDLE_SPEAKER | {"node": "n2", "bgp": {"peers": {"tor": UP | {"up": False}}}})
+    assert examined(with_only(facts, tuple(statuses)), capsys)[:2] == (0, set())
 
 
 @pytest.mark.parametrize(("namespace", "warnings"), [("metallb-system", set()), ("other", {"LB061"})])
@@ -191,13 +201,13 @@ def test_a_service_may_wait_for_the_new_speaker_on_its_node(winner, reason, fail
     facts = replacing("speaker", {"state": {"running": {}}}, 5, a_service(), endpoints())
     report = {"announcing": False, "winner": winner, "addresses": ["192.0.2.10"], "reason": reason, "detail": "it waits"}
     plan = {"plan": {"services": {"default/web": report}}}
-    statuses = [status | plan for status in (*facts.statuses, {"component": "speaker", "node": "n2"})]
-    assert examined(replace(facts, statuses=tuple(statuses)), capsys)[:2] == (len(failures), failures)
+    statuses = [status | plan for status in (*facts.status_documents, IDLE_SPEAKER | {"node": "n2"})]
+    assert examined(with_only(facts, tuple(statuses)), capsys)[:2] == (len(failures), failures)
 
 
 @pytest.mark.parametrize(("waited", "expected"), [(False, (0, set(), {"LB156"})), (True, (1, {"LB054"}, set()))])
 def test_a_new_speaker_that_stops_the_rollout_fails_at_once(waited, expected, capsys):
     reason = "no session with BGPPeer tor, which the previous speaker had" if waited else "waiting for BGP sessions: tor"
     facts = replacing("speaker", {"state": {"running": {}}}, 40)
-    own = {"component": "speaker", "node": "n2", "not_ready": reason}
-    assert examined(replace(facts, statuses=(*facts.statuses, own)), capsys) == expected
+    own = IDLE_SPEAKER | {"node": "n2", "not_ready": reason}
+    assert examined(with_only(facts, (*facts.status_documents, own)), capsys) == expected

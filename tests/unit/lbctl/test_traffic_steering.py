@@ -11,17 +11,17 @@ from lbctl.analysis.checks import run_checks
 from lbctl.commands import doctor
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_pod
+from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
 from tests.unit.lbctl.faults import cluster_with
 
 IP = "192.0.2.10"
-IDLE = {"problem": "", "untested": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
 WORKS, FAILS, SILENT, OFF, UNTESTED = "works", "fails", "silent", "off", "untested"
 PRESUMED = "presumed"
 
 
 def facts(**reports: dict[str, Any] | None) -> Facts:
     statuses = [
-        {"component": "speaker", "node": node, "steering": None if one is None else IDLE | one} for node, one in reports.items()
+        IDLE_SPEAKER | {"node": node, "steering": None if one is None else STEERING | one} for node, one in reports.items()
     ]
     return Facts(lb_namespace="metallb-system").with_statuses(statuses, ())
 
@@ -57,7 +57,7 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
         PRESUMED: {"presumed": "no trace has arrived"},
         UNTESTED: {"untested": "steering tests are turned off"},
     }
-    statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).statuses
+    statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).status_documents
     (result,) = (
         one for one in run_checks(a_cluster(*pods, statuses=statuses)) if one.claim.startswith("traffic steering works")
     )
@@ -68,7 +68,7 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
 def test_explain_doubts_shares_while_no_packet_has_been_seen_to_reach_the_rules() -> None:
     unproven = facts(n1={"presumed": "no trace has arrived"})
     assert list(steering.service_notes("default/web", [IP], ["n1"], unproven)) == []
-    dividing = unproven.speakers["n1"] | {"direct_server_return": {"shares": {IP: {"n1": 0.5, "n2": 0.5}}}}
+    dividing = unproven.status_documents[0] | {"direct_server_return": {"shares": {IP: {"n1": 0.5, "n2": 0.5}}}}
     notes = steering.service_notes("default/web", [IP], ["n1"], Facts().with_statuses([dividing], ()))
     assert list(notes) == ["n1: no trace has arrived"]
 
@@ -85,7 +85,7 @@ def test_doctor_warns_about_fast_failover_alone(flags: str, capsys: pytest.Captu
 
 
 def test_doctor_names_a_node_without_a_route_to_the_clients() -> None:
-    status = {"component": "speaker", "node": "n1", "steering": IDLE, "direct_server_return": {"no_return_route": [["n2", 6]]}}
+    status = IDLE_SPEAKER | {"node": "n1", "steering": STEERING, "direct_server_return": {"no_return_route": [["n2", 6]]}}
     (finding,) = steering.check(Facts().with_statuses([status], ()))
     assert "n2: it has no IPv6 default route" in finding.text
 
@@ -96,7 +96,7 @@ def test_explain_names_a_node_that_cannot_steer_although_another_announces() -> 
 
 
 def share_notes(report: dict[str, Any], announcer: str = "n1") -> list[str]:
-    found = Facts().with_statuses([{"component": "speaker", "node": "n1", **report}], ())
+    found = Facts().with_statuses([IDLE_SPEAKER | {"node": "n1", **report}], ())
     return list(steering.share_notes("a/b", [IP], [announcer], found))
 
 

@@ -64,7 +64,7 @@ def test_unreadable_cluster_is_reported() -> None:
 def test_stale_status_of_dead_speaker_is_ignored() -> None:
     """Its objects stay until Kubernetes gives its Pod up, which takes minutes; the neighbours know at once."""
     members = [{"name": name, "state": "alive"} for name in ("n1", "n2")]
-    neighbour = bgp("n1", DOWN) | speaker("n1", addresses=["192.0.2.10"]) | {"gossip": {"members": members}}
+    neighbour = bgp("n1", DOWN) | {"plan": speaker("n1", addresses=["192.0.2.10"])["plan"], "gossip": {"members": members}}
     leftovers = (announced("n3", "web", "router"), announced("n3"))
     found = explain("default/web", a_cluster(a_service(), endpoints(), *leftovers, statuses=(neighbour,)))
     assert found is not None
