@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -415,7 +416,7 @@ class Reconciler:
             node=self.world.me,
             revision=REVISION,
             bgp=self._bgp.report(),
-            health=health_status.write(self.world.cluster.health),
+            health=health_status.write(self.world.cluster.health, time.time()),
             failures=self._observer.failures.report(),
             world=world,
             plan=self._plan_report(),

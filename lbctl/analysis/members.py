@@ -27,6 +27,16 @@ class Member:
     services: int | None
     health: str = "unknown"
     faults: tuple[str, ...] = ()
+    preempt_delay: node_health.Delay | None = None
+
+    @property
+    def health_text(self) -> str:
+        """Its health for people, with its preempt delay."""
+        if self.preempt_delay is None:
+            return self.health
+        text = f"{self.health}, preempt delay"
+        seconds = self.preempt_delay.seconds_left
+        return text if seconds is None else f"{text} {seconds} s"
 
     @property
     def state(self) -> str:
@@ -81,6 +91,7 @@ def members(facts: Facts) -> Sequence[Member]:
             services=announced,
             health=node_health.summary(name, facts),
             faults=() if its_health is None else tuple(map(str, its_health.faults)),
+            preempt_delay=node_health.preempt_delay(name, facts),
         )
         listed.append(member)
     return listed

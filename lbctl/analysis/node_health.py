@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from functools import lru_cache
 
 from config.model import NodeName
@@ -91,6 +92,24 @@ def summary(name: str, facts: Facts) -> str:
     return "unknown" if may_be_impaired or name in unverified(facts) else "OK"
 
 
+@dataclass(frozen=True, slots=True)
+class Delay:
+    """A node's preempt delay. `seconds_left` is None unless its own speaker reports that."""
+
+    state: str
+    seconds_left: int | None
+
+
+def preempt_delay(name: str, facts: Facts) -> Delay | None:
+    """Return the node's wait before it takes IPs back, which is no fault; None if it does not wait."""
+    node = health(facts).get(NodeName(name))
+    if node is None or node.preempt_delay is None:
+        return None
+    own_view = facts.speaker(name).health or {}
+    own = own_view[name].preempt_delay if name in own_view else None
+    return Delay(node.preempt_delay.state.name.lower(), None if own is None else own.seconds_left)
+
+
 def _impairments(name: str, facts: Facts) -> Mapping[str, ImpairmentStatus]:
     """Return what a node's own speaker reports, by kind."""
     return facts.speaker(name).impairments or {}
@@ -139,4 +158,8 @@ def service_notes(key: str, facts: Facts) -> Mapping[str, str]:
             notes[name] = "; ".join(map(str, node.faults))
         elif node.restart.stand_in is not None:
             notes[name] = f"its speaker is restarting; {node.restart.stand_in} answers ARP and NDP for it"
+        elif delay := preempt_delay(name, facts):
+            notes[name] = f"in its {node.preempt_delay}"
+            if delay.seconds_left is not None:
+                notes[name] += f", {delay.seconds_left} s left"
     return notes

@@ -57,7 +57,7 @@ def _speaker(member: Member | None) -> str:
     if member is None:
         return "It has no speaker."
     readiness = {True: "ready", False: "not ready", None: "of unknown readiness"}[member.ready]
-    sentence = f"Its speaker is {readiness} (memberlist: {member.state}; health: {member.health})."
+    sentence = f"Its speaker is {readiness} (memberlist: {member.state}; health: {member.health_text})."
     if member.excluded:
         sentence += " The node is excluded from load balancing."
     return sentence

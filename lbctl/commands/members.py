@@ -40,7 +40,7 @@ def _row(member: Member) -> tuple[object, ...]:
     state = member.state
     if member.excluded:
         state += ", excluded from load balancing"
-    return member.node, readiness, services, member.pod, state, member.health
+    return member.node, readiness, services, member.pod, state, member.health_text
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

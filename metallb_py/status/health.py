@@ -15,6 +15,16 @@ class FaultStatus(Struct, kw_only=True):
     message: str = ""
 
 
+class PreemptDelayStatus(Struct, kw_only=True):
+    """A node's wait before it takes IPs back. `ends_at` is a Unix time by that node's clock."""
+
+    state: str
+    ends_at: int
+    covers_routes: bool
+    seconds_left: int | None = None
+    """By the clock of the speaker that reports it, so only the node's own is exact. None while the end is unknown."""
+
+
 class NodeHealthStatus(Struct, kw_only=True):
     """What all speakers know of one node."""
 
@@ -24,6 +34,7 @@ class NodeHealthStatus(Struct, kw_only=True):
     stand_in: str | None
     peers_down: Sequence[int] = ()
     rules: int | None = None
+    preempt_delay: PreemptDelayStatus | None = None
 
 
 class DataPathStatus(Struct, kw_only=True):

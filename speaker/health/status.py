@@ -9,17 +9,30 @@ from typing import Any
 import msgspec
 
 from config.model import NodeName
-from metallb_py.status.health import DataPathStatus, FaultStatus, NodeHealthStatus, ProbesStatus
-from speaker.decide.health import IGNORED, NO_RESTART, Check, Fault, Health, NodeHealth, Restart, Rules, Stopping
+from metallb_py.status.health import DataPathStatus, FaultStatus, NodeHealthStatus, PreemptDelayStatus, ProbesStatus
+from speaker.decide.health import (
+    IGNORED,
+    NO_RESTART,
+    UNKNOWN_END,
+    Check,
+    Fault,
+    Health,
+    NodeHealth,
+    PreemptDelay,
+    PreemptState,
+    Restart,
+    Rules,
+    Stopping,
+)
 from speaker.health.datapath.path import DataPath
 
 
-def write(health: Health) -> Mapping[str, NodeHealthStatus]:
-    """Return the health of each node; empty while elections ignore it."""
-    return {node: _write_node(node_health) for node, node_health in sorted(health.items())}
+def write(health: Health, unix_time: float | None = None) -> Mapping[str, NodeHealthStatus]:
+    """Return the health of each node; empty while elections ignore it. With the time, delays show the seconds left."""
+    return {node: _write_node(node_health, unix_time) for node, node_health in sorted(health.items())}
 
 
-def _write_node(health: NodeHealth) -> NodeHealthStatus:
+def _write_node(health: NodeHealth, unix_time: float | None) -> NodeHealthStatus:
     return NodeHealthStatus(
         faults=[_write_fault(fault) for fault in health.faults],
         addresses=[str(address) for address in health.addresses],
@@ -27,7 +40,17 @@ def _write_node(health: NodeHealth) -> NodeHealthStatus:
         stand_in=health.restart.stand_in,
         peers_down=list(health.peers_down),
         rules=int(health.rules),
+        preempt_delay=_write_delay(health.preempt_delay, unix_time),
     )
+
+
+def _write_delay(delay: PreemptDelay | None, unix_time: float | None) -> PreemptDelayStatus | None:
+    if delay is None:
+        return None
+    written = PreemptDelayStatus(state=delay.state.name.lower(), ends_at=delay.ends_at, covers_routes=delay.covers_routes)
+    if unix_time is not None and delay.ends_at != UNKNOWN_END:
+        written.seconds_left = max(0, round(delay.ends_at - unix_time))
+    return written
 
 
 def _write_fault(fault: Fault) -> FaultStatus:
@@ -58,10 +81,10 @@ def read(status: Mapping[str, Any]) -> Health:
 
 
 def read_section(section: Mapping[str, NodeHealthStatus]) -> Health:
-    """Return the health that write() was given; IGNORED if it has a check that this release does not know."""
+    """Return the health that write() was given; IGNORED if it has a check or state that this release does not know."""
     try:
         return {NodeName(node): _read_node(written) for node, written in section.items()}
-    except ValueError:
+    except (KeyError, ValueError):
         return IGNORED
 
 
@@ -73,7 +96,14 @@ def _read_node(written: NodeHealthStatus) -> NodeHealth:
         peers_down=tuple(written.peers_down),
         rules=Rules.FIRST if written.rules is None else written.rules,
         restart=_read_restart(written.stand_in),
+        preempt_delay=_read_delay(written.preempt_delay),
     )
+
+
+def _read_delay(written: PreemptDelayStatus | None) -> PreemptDelay | None:
+    if written is None:
+        return None
+    return PreemptDelay(PreemptState[written.state.upper()], written.ends_at, written.covers_routes)
 
 
 def _read_restart(stand_in: str | None) -> Restart:
