@@ -11,7 +11,7 @@ is a probe that a third node sends. Time is counted in rounds, so a speaker that
 | UNTESTED     | no result yet, or no Service suits | a probe                    | SUSPECT after two misses                      |
 | PASSING      | probes are answered                | a probe                    | SUSPECT after two misses                      |
 | SUSPECT      | probes fail, and the cause is open | a burst, with controls (*) | FAILING if controls pass, else INCONCLUSIVE   |
-| INCONCLUSIVE | the controls prove nothing         | two probes, with controls  | SUSPECT when a control passes                 |
+| INCONCLUSIVE | the controls prove nothing         | two probes, with controls  | SUSPECT when one passes, or the last is gone  |
 | FAILING      | the node is NotForwarding          | these and the verdict (*)  | UNTESTED when the Service is gone             |
 | DISPUTED     | a second opinion says it forwards  | a probe                    | SUSPECT when that is not repeated             |
 | SILENT       | it answers no ARP or NDP request   | see reachability.py        | UNTESTED when it answers                      |
@@ -373,7 +373,10 @@ class DataPath:
         needed_ips = {group.peers[control] for control in group.controls(self._node)}
         if compared or self._misses:
             first_service, _ = targets[0]
+            awaited_control = self._has_control and self.state is DataPathState.INCONCLUSIVE
             self._has_control = bool(group.controls(self._node, first_service))
+            if awaited_control and self._needs_cross_check(group, world):
+                self._suspect(group)
         for (service, address), count in zip(targets, counts, strict=False):
             controls = group.controls(self._node, service) if compared else []
             needed_ips.update(group.peers[control] for control in controls)

@@ -16,6 +16,7 @@ from enum import Enum, auto
 from typing import Final
 
 from config.model import IPAddress, NodeName
+from speaker.decide.health import Check, NodeHealth
 from speaker.decide.world import World
 from speaker.health.datapath.path import DataPath, DataPathState
 from speaker.health.datapath.probes import Effect, Replies
@@ -64,7 +65,10 @@ class DataPathProber:
         if groups is not self._groups:
             self._forget_outdated_macs(groups.values())
             self._groups = groups
-        observed = [(scope, node) for scope, group in groups.items() for node in group.successors()]
+        # If this node does not forward, the next may be the only one that does, and cannot be its own control.
+        own_health = world.cluster.health.get(world.me, NodeHealth())
+        is_broken = any(fault.check is Check.NOT_FORWARDING for fault in own_health.faults)
+        observed = [(scope, node) for scope, group in groups.items() for node in group.successors(both=is_broken)]
         for scope, node in observed:
             if (scope, node) not in self._paths:
                 self._paths[scope, node] = DataPath(node)
@@ -72,7 +76,7 @@ class DataPathProber:
         self.pace = ProbePace.ROUTINE if self._is_regular_round else ProbePace.RESTING
         for (scope, node), path in list(self._paths.items()):
             group = groups.get(scope)
-            path.is_observer = (scope, node) in observed
+            path.is_observer = (scope, node) in observed or path.state is DataPathState.FAILING
             is_needed = path.is_observer or path.is_helping
             if group is not None and node in group.peers and is_needed:
                 effects += path.settle(group, world, replies, node_of)

@@ -35,11 +35,11 @@ class ProbeGroup:
     starting: frozenset[NodeName] = frozenset()
     """The peers that wait to hear that a probe has passed: see ../boot.py."""
 
-    def successors(self) -> Iterator[NodeName]:
-        """Yield the next node, and the one after it if that node may be unable to probe."""
+    def successors(self, *, both: bool = False) -> Iterator[NodeName]:
+        """Yield the next node, and the one after it with `both`, or if that node may be unable to probe."""
         for node in islice(self.peers, 2):
             yield node
-            if node not in self.faulty:
+            if node not in self.faulty and not both:
                 return
 
     def controls(self, suspect: NodeName, service: Service | None = None) -> list[NodeName]:

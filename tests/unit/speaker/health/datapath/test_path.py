@@ -125,6 +125,43 @@ def test_a_node_that_never_forwarded_gets_more_time():
     assert network.run(8, lambda via, _: via != "b") == {("b", NOT_FORWARDING)}
 
 
+def only_b(via, _service):
+    return via == "b"
+
+
+@pytest.mark.parametrize(
+    ("names", "worked_before", "rounds"),
+    [("a b c", True, 16), ("a b c d e", True, 25), ("a b c", False, 40), ("a b c d e", False, 40)],
+)
+def test_all_nodes_that_cannot_reach_the_only_pod_are_found(names, worked_before, rounds):
+    network = Network(names, a_service(ready_on="b"))
+    if worked_before:
+        network.warmed_up()
+    broken = {(node, NOT_FORWARDING) for node in names.split() if node != "b"}
+    assert network.run(rounds, only_b) == broken
+    network.run(30, only_b)
+    assert network.published == broken
+    network.run(4)
+    assert network.published == set()
+
+
+def test_a_repaired_node_ends_its_verdict_about_one_that_nobody_else_can_probe():
+    network = Network("a b c", a_service(ready_on="b"))
+    own_pod_is_mute = {("b", "a"), ("b", "c")}  # As with an eBPF data plane.
+    network.run(40, only_b, blocked=own_pod_is_mute)
+    network.run(10, lambda via, _: via != "c", blocked=own_pod_is_mute)
+    assert network.published == {("c", NOT_FORWARDING)}
+    network.run(4, blocked=own_pod_is_mute)
+    assert network.published == set()
+
+
+def test_an_application_that_is_down_beside_a_broken_node_blames_no_other_and_the_bursts_end():
+    network = Network().warmed_up()
+    network.run(10, except_b)
+    assert network.run(40, lambda *_: False) | network.run(100, lambda *_: False) == B_FAILS
+    assert network.most_syns <= 4
+
+
 def test_a_routed_ip_counts_only_where_its_probe_has_worked():
     config = a_config(pools=(a_pool(first="203.0.113.0", last="203.0.113.9"),))
     network = Network("a b c", a_service(address="203.0.113.1"), config=config)
