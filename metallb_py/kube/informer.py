@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -19,6 +20,7 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.decode import EventKind, Undecoded, WatchEvent
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.errors import Abandoned, KubeError, Unreachable
+from metallb_py.kube.idle_limit import SHORTEST_S, IdleLimit
 from metallb_py.kube.lists import Lister
 from metallb_py.kube.objects import KeyedObject, ObjectKey
 from metallb_py.kube.resources import Resource
@@ -101,6 +103,7 @@ class Reflector(Generic[T]):
         self._batched = batched
         self._follows_crd = follows_crd
         self._watch_range_s = LONG_WATCH_S if long_watches else WATCH_S
+        self._idle_limit = IdleLimit()
         self._lister = Lister(client, resource, self._scope, consistent=consistent)
         self._rng = rng or random
         self._backoff = backoff or Backoff()
@@ -236,7 +239,8 @@ class Reflector(Generic[T]):
         if self._list_next:
             return
         self.stats.watches += 1
-        self.freshness.watch_s = self._rng.uniform(*self._watch_range_s)
+        wanted_s = self._rng.uniform(*self._watch_range_s)
+        self.freshness.watch_s = min(wanted_s, self._idle_limit.longest_watch_s(loop.time()))
         watch = self._client.open_watch(
             self._resource,
             resource_version=self._version,
@@ -245,11 +249,14 @@ class Reflector(Generic[T]):
             **self._scope,
         )
         ends_at = loop.time() + int(self.freshness.watch_s)
+        silent_since = inf
         try:
             async with asyncio.timeout(None) as self._watching, watch as events:
                 self._opened = True
                 self._log_recovery()
+                silent_since = loop.time()
                 async for event in events:
+                    silent_since = loop.time()
                     if self._list_next:
                         return
                     self._apply(event)
@@ -257,13 +264,19 @@ class Reflector(Generic[T]):
                         self._watching.reschedule(loop.time() + BOOKMARK_LIMIT_S)
                     if self.stats.events % YIELD_EVERY == 0:
                         await asyncio.sleep(0)
-            self.freshness.last_seen_at = loop.time()
-            if loop.time() < ends_at:  # The server shuts down, perhaps for a restore.
-                self._check_version_at = 0.0
         except TimeoutError:
-            pass  # A relist was requested, or a bookmark is overdue.
+            return  # A relist was requested, or a bookmark is overdue.
+        except Unreachable as error:
+            silence_s = loop.time() - silent_since
+            is_overdue = loop.time() > ends_at + 1  # The server's timeout is rounded.
+            if is_overdue or silence_s < SHORTEST_S or not _is_closed_by_peer(error):
+                raise
+            self._idle_limit.record_cut(silence_s, loop.time())  # If the server is gone instead, the next request fails.
         finally:
             self._watching = None
+        self.freshness.last_seen_at = loop.time()
+        if loop.time() < ends_at:  # The server may have shut down, perhaps for a restore.
+            self._check_version_at = 0.0
 
     def _apply(self, event: WatchEvent[T]) -> None:
         """Apply an event, then advance the resource version. In this order, an interrupted event is redelivered."""
@@ -325,3 +338,9 @@ class Reflector(Generic[T]):
         if self._namespace:
             fields["namespace"] = self._namespace
         return fields
+
+
+def _is_closed_by_peer(error: Unreachable) -> bool:
+    """Return whether the other end has broken off a stream, rather than this client."""
+    gave_up = isinstance(error, Abandoned) or isinstance(error.__cause__, TimeoutError)
+    return error.phase == "exchange" and not gave_up

@@ -1,4 +1,7 @@
-"""A hung API server is noticed within 45 s, at little cost, and a slow one is left alone. Real timeouts, in virtual time."""
+"""A hung API server is noticed within 45 s, at little cost, and a slow one is left alone. Real timeouts, in virtual time.
+
+Watches also adapt to the idle timeout of a proxy.
+"""
 
 from __future__ import annotations
 
@@ -69,11 +72,37 @@ class Server:
         return SimpleNamespace(status=200, connection=None, content=content, read=read, release=tuple, close=tuple)
 
 
+class ProxiedServer(Server):
+    """A server behind a proxy that closes a stream after `idle_s` without data, at most `max_cuts` times."""
+
+    def __init__(self, idle_s: float, *, max_cuts: float = inf, hangs_at: float = inf) -> None:
+        super().__init__(bookmarks=True, hangs_at=hangs_at)
+        self.cuts = 0
+        self._idle_s = idle_s
+        self._max_cuts = max_cuts
+
+    async def request(self, _method: str, url: URL, **more: Any) -> Any:
+        response = await super().request(_method, url, **more)
+        chunks = response.content.iter_any()
+
+        async def iter_any() -> AsyncIterator[bytes]:
+            limit_s = self._idle_s if self.cuts < self._max_cuts else None
+            try:
+                while chunk := await asyncio.wait_for(anext(chunks, b""), limit_s):
+                    yield chunk
+            except TimeoutError:
+                self.cuts += 1
+                raise ConnectionResetError from None
+
+        response.content.iter_any = iter_any
+        return response
+
+
 @asynccontextmanager
-async def watching(server: Server, seed: int) -> AsyncIterator[KubeClient]:
+async def watching(server: Server, seed: int, log: Lines) -> AsyncIterator[KubeClient]:
     """Watch Services with short watches and Nodes with long ones, as a speaker does."""
     client = KubeClient(cast("Any", server), server.first_pool, Credentials(lambda: Access("https://api", verify=False)))
-    usual: dict[str, Any] = {"dirty": asyncio.Event(), "fingerprint": repr, "log": Lines(), "consistent": True}
+    usual: dict[str, Any] = {"dirty": asyncio.Event(), "fingerprint": repr, "log": log, "consistent": True}
     usual["rng"] = random.Random(seed)  # noqa: S311 - a seed, so that a failure can be repeated
     reflectors = (Reflector(client, SERVICES, Store(), **usual), Reflector(client, NODES, Store(), long_watches=True, **usual))
     async with asyncio.TaskGroup() as group:
@@ -83,9 +112,9 @@ async def watching(server: Server, seed: int) -> AsyncIterator[KubeClient]:
             task.cancel()
 
 
-def run(server: Server, for_s: float, seed: int = 0) -> list[Seen]:
+def run(server: Server, for_s: float, seed: int = 0, log: Lines | None = None) -> list[Seen]:
     async def main() -> None:
-        async with watching(server, seed) as client:
+        async with watching(server, seed, log or Lines()) as client:
             await asyncio.sleep(for_s)
             assert client.stale_views() == {}
 
@@ -111,3 +140,26 @@ def test_a_live_server_costs_two_requests_a_minute_and_no_connection_however_slo
     assert not any(one.new_pool for one in seen)
     assert sum(one.plural == "services" for one in seen) <= 2.3 * 60
     assert sum(one.plural == "nodes" for one in seen) <= 24
+
+
+@pytest.mark.parametrize("idle_s", [20.0, 30.0, 35.0, 50.0])
+def test_watches_adapt_to_the_idle_timeout_of_a_proxy_without_a_warning(idle_s: float) -> None:
+    server = ProxiedServer(idle_s)
+    log = Lines()
+    run(server, 3000.0, log=log)
+    assert log.events() == []
+    assert 2 <= server.cuts <= 4
+
+
+@pytest.mark.parametrize(("cuts", "long_from_s"), [(1, 0.0), (2, 3700.0)])
+def test_one_cut_shortens_no_watch_and_two_do_for_an_hour(cuts: int, long_from_s: float) -> None:
+    seen = run(ProxiedServer(35.0, max_cuts=cuts), long_from_s + 1000.0)
+    later = [request for request in seen if request.at >= long_from_s]
+    assert sum(request.is_watch and request.plural == "nodes" for request in later) <= 6
+
+
+@pytest.mark.parametrize(("idle_s", "hangs_at"), [(5.0, inf), (35.0, 1.0)], ids=["early", "overdue"])
+def test_other_cuts_are_failures(idle_s: float, hangs_at: float) -> None:
+    log = Lines()
+    run(ProxiedServer(idle_s, hangs_at=hangs_at), 36.0, log=log)
+    assert "watch_failed" in log.events()
