@@ -331,6 +331,17 @@ def test_speakers_that_start_together_announce_each_ip_only_where_it_stays(absen
     run(layout_with_homes(6, networks=2), script, flags=FAST)
 
 
+def test_a_node_that_was_cut_off_draws_no_clients_from_the_others_when_it_returns():
+    """Without the partition guard, it would come back as the owner of every IP."""
+
+    async def script(controls, owners):
+        await controls.silence(controls.node("n2"), 8)
+        await asyncio.sleep(5)
+        assert owners.homes_left() == {"n2"}
+
+    simulate(script, 3)
+
+
 def test_a_survivor_on_the_network_takes_over_from_two_dead_nodes():
     async def script(controls, owners):
         *dead, survivor = controls.nodes

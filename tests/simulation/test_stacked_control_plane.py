@@ -2,7 +2,8 @@
 
 import asyncio
 
-from tests.support.simulated_cluster.plan import BACKEND, INGRESS
+from tests.support.simulated_cluster.control_plane import NODES
+from tests.support.simulated_cluster.plan import BACKEND, INGRESS, maintenance_patch
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.story import Ip, Layout
 
@@ -30,5 +31,25 @@ def test_the_speakers_mark_pods_and_see_that_while_the_ingress_controllers_watch
         assert set(service.ready_nodes) == {"n1", "n3"}
         assert not backend.ready_in_api
         assert backend in ingress.container.endpoints
+
+    assert not run_script(LAYOUT, script).findings
+
+
+def test_an_ip_leaves_a_node_in_maintenance_soon_after_the_watched_api_server_has_died():
+    """Unless the speakers replace their API connections, they see no change until their watches time out."""
+
+    async def script(stage):
+        cluster = stage.cluster
+        (service,) = [service for service in cluster.services if service.workload == INGRESS]
+        address = service.addresses[0]
+        cluster.power_off(cluster.nodes["n2"])
+        await asyncio.sleep(5)
+
+        (owner,) = stage.clients.first_hops(service, address)
+        cluster.api.patch(f"{NODES}/{owner}", maintenance_patch(on=True))
+        await asyncio.sleep(3)
+
+        (successor,) = stage.clients.first_hops(service, address)
+        assert successor is not owner
 
     assert not run_script(LAYOUT, script).findings
