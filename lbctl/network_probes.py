@@ -1,4 +1,4 @@
-"""Has the speakers probe announced IPs: lbctl.analysis.probes plans and evaluates, and lbctl.facts.probe_client sends."""
+"""Has the speakers probe announced IPs: lbctl.analysis.doctor.probes plans and evaluates, and lbctl.facts.probe_client sends."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lbctl.analysis.checks import CheckResult
+from lbctl.analysis.doctor.framework import CheckResult
+from lbctl.analysis.doctor.probes import Probe, ProbeResult, accepted, connections, evaluate, plan, uncontested
+from lbctl.analysis.explain.service_causes import Cause, Label
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.probes import Probe, ProbeResult, accepted, connections, evaluate, plan, uncontested
-from lbctl.analysis.service_causes import Cause, Label
 from lbctl.facts import api, probe_client
 from lbctl.facts.model import Connection, Facts
 from metallb_py.kube.client import KubeClient

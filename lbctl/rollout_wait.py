@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from lbctl.analysis import rollout as analysis
+from lbctl.analysis.daemons import rollout as analysis
 from lbctl.analysis.findings import Finding
 from lbctl.facts import api, rollout
 from lbctl.facts.model import Environment, Facts, Workload

@@ -9,7 +9,7 @@ from typing import Final
 
 from config.text import TextError, quoted
 from config.values import parse_address
-from lbctl.analysis.announcements import service_report
+from lbctl.analysis.services.announcements import service_report
 from lbctl.documents.trees import at, objects_at
 from lbctl.facts.model import Facts
 from lbctl.options import CommandError

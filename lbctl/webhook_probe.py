@@ -10,7 +10,7 @@ from typing import Final
 
 from config.kinds import GROUP
 from config.text import MESSAGE_MAX, sanitize
-from lbctl.analysis.checks import CheckResult
+from lbctl.analysis.doctor.framework import CheckResult
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
 from metallb_py.kube.client import KubeClient

@@ -11,10 +11,12 @@ from config.rules import RESERVED
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis import bgp_reason, endpoints, interfaces, reachability
-from lbctl.analysis.announcements import announcers
+from lbctl.analysis.bgp import bgp_reason
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.prediction import compiled, planner_of
+from lbctl.analysis.nodes import interfaces
+from lbctl.analysis.planners.prediction import compiled, planner_of
+from lbctl.analysis.services import endpoints, reachability
+from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service
 

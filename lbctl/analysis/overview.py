@@ -12,12 +12,13 @@ from typing import Final, NamedTuple
 
 from config.lb_class import serves
 from config.text import join_limited
-from lbctl.analysis import causes, peers
-from lbctl.analysis.checks import installation_findings
-from lbctl.analysis.explanation import Explanation, explain
+from lbctl.analysis.addresses.pools import PoolUsage, all_known, pools
+from lbctl.analysis.bgp import peers
+from lbctl.analysis.daemons import causes
+from lbctl.analysis.doctor.checks import installation_findings
+from lbctl.analysis.explain.explanation import Explanation, explain
 from lbctl.analysis.findings import Finding, by_severity
-from lbctl.analysis.pools import PoolUsage, all_known, pools
-from lbctl.analysis.prediction import lb_class, predict
+from lbctl.analysis.planners.prediction import lb_class, predict
 from lbctl.facts.model import Facts
 from metallb_py.status.controller import ControllerStatus
 from speaker.decide.reason import Reason

@@ -9,11 +9,12 @@ from typing import Final
 
 from config.codes import Symptom
 from config.model import IPAddress
-from lbctl.analysis import endpoints, interfaces, node_paths, pod_ports, reachability
 from lbctl.analysis.advice import fitted
-from lbctl.analysis.explanation import Explanation
+from lbctl.analysis.explain.explanation import Explanation
+from lbctl.analysis.explain.service_causes import SHOWN_MAX
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.service_causes import SHOWN_MAX
+from lbctl.analysis.nodes import interfaces, node_paths
+from lbctl.analysis.services import endpoints, pod_ports, reachability
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service, ServicePort
 

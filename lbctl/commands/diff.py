@@ -13,8 +13,8 @@ import msgspec
 
 from config.text import join_limited
 from lbctl import documents
-from lbctl.analysis import ranking
-from lbctl.analysis.changes import Effect, Outcome, ServiceState, applied, deleted, outcome
+from lbctl.analysis.explain import ranking
+from lbctl.analysis.planners.changes import Effect, Outcome, ServiceState, applied, deleted, outcome
 from lbctl.facts import collect
 from lbctl.facts.api import kinds
 from lbctl.facts.model import Facts

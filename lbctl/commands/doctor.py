@@ -1,6 +1,6 @@
-"""`lbctl doctor`: checks a cluster for known problems (lbctl.analysis.checks), before or after installing.
+"""`lbctl doctor`: checks a cluster for known problems (lbctl.analysis.doctor.checks), before or after installing.
 
-Without --pre or -f, it also has speakers probe the announced IPs (lbctl.analysis.probes), and tries the webhook (lbctl.webhook_probe).
+Without --pre or -f, it also has speakers probe the announced IPs (lbctl.analysis.doctor.probes), and tries the webhook (lbctl.webhook_probe).
 A terminal gets the problems. A pipe gets every check under its title, because scripts may search for that.
 """
 
@@ -14,11 +14,13 @@ from dataclasses import replace
 
 from config.text import join_limited
 from lbctl import network_probes, webhook_probe
-from lbctl.analysis import api_ip, overview
-from lbctl.analysis.changes import applied
-from lbctl.analysis.checks import CheckResult, run_checks
-from lbctl.analysis.explanation import Explanation
+from lbctl.analysis import overview
+from lbctl.analysis.doctor import api_ip
+from lbctl.analysis.doctor.checks import run_checks
+from lbctl.analysis.doctor.framework import CheckResult
+from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
+from lbctl.analysis.planners.changes import applied
 from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods

@@ -14,12 +14,12 @@ from config import codes
 from config.text import LINE_MAX, TextError, join_limited
 from config.values import parse_address
 from lbctl import network_probes, subjects
-from lbctl.analysis.explanation import Explanation, explain
+from lbctl.analysis.explain.explanation import Explanation, explain
+from lbctl.analysis.explain.hops import follow
+from lbctl.analysis.explain.related import with_related
+from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import key_mismatches, result_data, stale_caches
-from lbctl.analysis.hops import follow
-from lbctl.analysis.prediction import predict
-from lbctl.analysis.related import with_related
-from lbctl.analysis.service_causes import Cause
+from lbctl.analysis.planners.prediction import predict
 from lbctl.commands import explain_node, hop_table, who
 from lbctl.facts import collect, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from lbctl.analysis import checks
+from lbctl.analysis.daemons.members import Member, members
+from lbctl.analysis.doctor import checks
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.members import Member, members
 from lbctl.analysis.overview import explanations
 from lbctl.commands import services
 from lbctl.commands.service_table import format_rows, row_of

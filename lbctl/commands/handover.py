@@ -1,6 +1,6 @@
 """`lbctl handover svc/OLD svc/NEW`: transfers a Service's external IP to another Service.
 
-It runs the preflight checks (lbctl.analysis.transfer_preflight), annotates both Services, waits for the controller
+It runs the preflight checks (lbctl.analysis.planners.transfer_preflight), annotates both Services, waits for the controller
 (controller.decide.transfer) and removes the annotations. The result comes from the Services' status, never from annotations,
 which anybody can copy.
 """
@@ -19,7 +19,7 @@ from config.model import ServiceKey
 from config.transfer import HAND_OVER_TO, TAKE_OVER_FROM, TransferRole, TransferState
 from controller import observe
 from controller.decide.transfer import in_progress, refusal, took_over
-from lbctl.analysis.transfer_preflight import Backend, check, ips_of
+from lbctl.analysis.planners.transfer_preflight import Backend, check, ips_of
 from lbctl.commands.explain import service_key
 from lbctl.facts import api, connect, installation
 from lbctl.options import (

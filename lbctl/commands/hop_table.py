@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from config.text import LINE_MAX, join_limited
-from lbctl.analysis.explanation import Step
-from lbctl.analysis.hops import Hop, PacketPath, State
+from lbctl.analysis.explain.explanation import Step
+from lbctl.analysis.explain.hops import Hop, PacketPath, State
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import colour_status
 

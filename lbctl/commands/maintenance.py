@@ -18,7 +18,7 @@ from typing import Any, Final
 from config.kinds.service_l2_status import LABEL_NODE, LABEL_SERVICE_NAME, LABEL_SERVICE_NAMESPACE
 from config.model import EXCLUDE_LABEL
 from config.rules import MAINTENANCE
-from lbctl.analysis import steering
+from lbctl.analysis.daemons import steering
 from lbctl.facts import api, connect, daemons, installation
 from lbctl.facts.model import Facts, UnknownSections
 from lbctl.options import (

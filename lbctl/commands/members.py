@@ -5,9 +5,10 @@ from __future__ import annotations
 import argparse
 from dataclasses import asdict
 
-from lbctl.analysis import causes, node_health
+from lbctl.analysis.daemons import causes
+from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import by_severity, with_remedies
-from lbctl.analysis.members import Member, members
+from lbctl.analysis.nodes import node_health
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec import UNSET
 
-from lbctl.analysis.peers import NodeProblem, Session, all_known, findings, published, sessions
+from lbctl.analysis.bgp.peers import NodeProblem, Session, all_known, findings, published, sessions
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags

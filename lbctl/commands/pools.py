@@ -7,7 +7,7 @@ from dataclasses import asdict
 
 from config.text import TextError
 from config.values import without_host_bits
-from lbctl.analysis.pools import PoolUsage, all_known, findings, pools
+from lbctl.analysis.addresses.pools import PoolUsage, all_known, findings, pools
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags

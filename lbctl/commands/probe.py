@@ -15,10 +15,10 @@ from config import node_addresses
 from config.model import IPAddress
 from config.text import TextError, join_limited
 from config.values import parse_address
-from lbctl.analysis.explanation import explain
+from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.findings import result_data
-from lbctl.analysis.prediction import predict
-from lbctl.analysis.related import with_related
+from lbctl.analysis.planners.prediction import predict
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import observe
 from lbctl.client_probe.target import Port, Target, target

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from lbctl.analysis.explanation import Explanation
+from lbctl.analysis.explain.explanation import Explanation
 from lbctl.facts.model import Facts
 from lbctl.output.formats import format_table
 

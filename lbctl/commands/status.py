@@ -8,8 +8,8 @@ import sys
 import time
 from dataclasses import replace
 
+from lbctl.analysis.addresses.pools import NO_POOL
 from lbctl.analysis.overview import Overview, explanations, overview
-from lbctl.analysis.pools import NO_POOL
 from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, duration_s, not_a_duration

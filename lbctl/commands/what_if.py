@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from lbctl.analysis.changes import NODE_STATES, outcome, with_node
+from lbctl.analysis.planners.changes import NODE_STATES, outcome, with_node
 from lbctl.commands import diff
 from lbctl.facts import collect
 from lbctl.facts.model import Facts

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from lbctl.analysis.addresses.pools import PoolUsage, are_listed
+from lbctl.analysis.bgp.peers import Session, all_known, all_sessions
+from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.events import TimelineEvent, timeline
-from lbctl.analysis.explanation import Explanation
+from lbctl.analysis.explain.explanation import Explanation
+from lbctl.analysis.explain.hops import PacketPath, follow
+from lbctl.analysis.explain.related import with_warnings
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.hops import PacketPath, follow
-from lbctl.analysis.members import Member, members
 from lbctl.analysis.overview import explanations, overview
-from lbctl.analysis.peers import Session, all_known, all_sessions
-from lbctl.analysis.pools import PoolUsage, are_listed
-from lbctl.analysis.related import with_warnings
 from lbctl.facts.model import Facts
 
 MOVES_MAX = 100

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.network.setns import inside
-from lbctl.analysis import routing
+from lbctl.analysis.nodes import routing
 from metallb_py.kernel.netlink import survey
 from metallb_py.status.host import InterfaceStatus
 from metallb_py.status.speaker import SpeakerStatus

@@ -18,7 +18,7 @@ import pytest
 
 from config.model import EXCLUDE_LABEL, ServiceKey
 from config.rules import MAINTENANCE
-from lbctl.analysis.changes import LAST_APPLIED, ServiceState, applied, deleted, outcome, with_node
+from lbctl.analysis.planners.changes import LAST_APPLIED, ServiceState, applied, deleted, outcome, with_node
 from lbctl.facts.api import facts_of, kinds
 from lbctl.facts.model import Announcement, Facts
 from metallb_py.kube.auth import Access, Credentials

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-from lbctl.analysis.probes import CLAIM
+from lbctl.analysis.doctor.probes import CLAIM
 from metallb_py.kube.access_review import AccessReviewer
 from metallb_py.kube.resources import SERVICE_L2_STATUSES
 from metallb_py.telemetry.server import Listeners, TelemetryServer

@@ -4,7 +4,7 @@ from argparse import Namespace
 from dataclasses import replace
 from itertools import cycle, islice
 
-from lbctl.analysis.probes import Probe
+from lbctl.analysis.doctor.probes import Probe
 from lbctl.client_probe.model import Datagrams, Observation, Outcome
 from lbctl.commands import doctor, explain, probe
 from lbctl.network_probes import conclude

@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from config.problem import Severity
-from lbctl.analysis.checks import run_checks
-from lbctl.analysis.explanation import explain
+from lbctl.analysis.doctor.checks import run_checks
+from lbctl.analysis.explain.explanation import explain
 from tests.support.lbctl.clusters import (
     ADDRESS,
     a_cluster,

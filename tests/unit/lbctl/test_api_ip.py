@@ -1,7 +1,7 @@
 import pytest
 
 from config.api_ip import Problem, Status
-from lbctl.analysis.api_ip import results
+from lbctl.analysis.doctor.api_ip import results
 from lbctl.facts.api_ip import ApiIpPod
 from lbctl.facts.model import Facts
 

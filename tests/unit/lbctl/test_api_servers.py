@@ -3,7 +3,7 @@
 import pytest
 
 from config.rules import RESERVED
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from tests.support.lbctl.clusters import a_pool, endpoints
 from tests.unit.lbctl.faults import cluster_with
 

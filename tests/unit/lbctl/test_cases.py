@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from config.model import EXCLUDE_LABEL
-from lbctl.analysis.explanation import explain
-from lbctl.analysis.prediction import predict
+from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.planners.prediction import predict
 from tests.support.lbctl.clusters import (
     a_cluster,
     a_condition,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config import bgp_sessions
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor, explain, members, status
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_node, a_pod, an_object, announced

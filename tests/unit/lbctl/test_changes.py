@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from controller import status_view
-from lbctl.analysis.changes import Outcome, applied, deleted, outcome, with_node
+from lbctl.analysis.planners.changes import Outcome, applied, deleted, outcome, with_node
 from lbctl.commands import diff
 from speaker.bgp.peers import node_facts_status
 from speaker.bgp.peers.neighbors import NodeFacts

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from config.codes import CODES
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Facts

@@ -3,8 +3,8 @@
 import pytest
 
 from config.model import EXCLUDE_LABEL
-from lbctl.analysis.checks import run_checks
-from lbctl.analysis.members import members
+from lbctl.analysis.daemons.members import members
+from lbctl.analysis.doctor.checks import run_checks
 from tests.support.lbctl.clusters import a_cluster, a_node, a_pod
 
 

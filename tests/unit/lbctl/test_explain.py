@@ -8,7 +8,7 @@ import pytest
 
 from config.model import NodeName
 from lbctl.__main__ import main
-from lbctl.analysis.explanation import Explanation, explain
+from lbctl.analysis.explain.explanation import Explanation, explain
 from lbctl.commands import explain as cli_explain
 from lbctl.commands.explain import service_key
 from lbctl.facts import sockets as cli_sockets

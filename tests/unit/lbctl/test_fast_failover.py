@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from tests.support.lbctl.clusters import a_cluster, a_pod
 from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from lbctl.analysis.probes import Probe
+from lbctl.analysis.doctor.probes import Probe
 from lbctl.commands import explain
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.network_probes import conclude

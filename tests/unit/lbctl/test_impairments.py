@@ -2,8 +2,8 @@
 
 import pytest
 
-from lbctl.analysis import node_health
-from lbctl.analysis.probes import Probe, evaluate, plan
+from lbctl.analysis.doctor.probes import Probe, evaluate, plan
+from lbctl.analysis.nodes import node_health
 from memberlist import Starved
 from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
 from speaker.health import impairments, status

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from lbctl.__main__ import main
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from tests.support.lbctl.clusters import an_object
 from tests.unit.lbctl.faults import cluster_with
 

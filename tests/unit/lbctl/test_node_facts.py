@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.client_probe.model import Icmp
 from lbctl.commands import doctor
 from speaker.decide.health import Check, Fault, NodeHealth

@@ -9,8 +9,8 @@ import pytest
 from config.compile import compile_config
 from config.cross_validation import ValidationContext
 from config.problem import error_summary
-from lbctl.analysis.explanation import explain
-from lbctl.analysis.peers import sessions
+from lbctl.analysis.bgp.peers import sessions
+from lbctl.analysis.explain.explanation import explain
 from lbctl.commands import peers
 from lbctl.commands.peers import lines
 from lbctl.facts.model import ReadFailure

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from lbctl.analysis import node_health
-from lbctl.analysis.prediction import predict
+from lbctl.analysis.nodes import node_health
+from lbctl.analysis.planners.prediction import predict
 from lbctl.commands import members
 from speaker.decide.health import UNKNOWN_END, NodeHealth, PreemptDelay, PreemptState
 from speaker.health import status

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from config.networks import NETWORKS
-from lbctl.analysis.checks import CheckResult
+from lbctl.analysis.doctor.framework import CheckResult
+from lbctl.analysis.doctor.probes import MAX_TARGETS, Probe, evaluate, plan
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.probes import MAX_TARGETS, Probe, evaluate, plan
 from lbctl.commands import doctor
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_service, an_object, announced, endpoints, of_daemons

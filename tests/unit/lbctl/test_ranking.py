@@ -2,7 +2,7 @@
 
 import pytest
 
-from lbctl.analysis.ranking import reworded
+from lbctl.analysis.explain.ranking import reworded
 
 
 @pytest.mark.parametrize(

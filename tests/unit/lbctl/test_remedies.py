@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import explain
 from lbctl.facts.model import Environment
 from tests.support.lbctl.clusters import (

@@ -6,7 +6,7 @@ import io
 import json
 import tarfile
 
-from lbctl.analysis.changes import LAST_APPLIED
+from lbctl.analysis.planners.changes import LAST_APPLIED
 from lbctl.commands.report import files, make_archive
 from tests.support.lbctl.clusters import a_cluster, a_pod, a_pool, a_service, an_advertisement, an_object, announced, endpoints
 from tests.support.lbctl.statuses import controller

@@ -14,8 +14,8 @@ from config.model import EXCLUDE_LABEL, ServiceKey
 from controller import observe
 from controller.decide import announced, warning_events
 from controller.decide.decision import Outcome
-from lbctl.analysis.explanation import explain
-from lbctl.analysis.prediction import compiled, predict
+from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.planners.prediction import compiled, predict
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, endpoints
 

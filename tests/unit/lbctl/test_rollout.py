@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from lbctl.analysis.rollout import awaited, check
+from lbctl.analysis.daemons.rollout import awaited, check
 from lbctl.commands import doctor
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import TRANSITION_MAX_S, Environment, Facts, Workload

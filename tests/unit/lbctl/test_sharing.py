@@ -4,8 +4,8 @@ import pytest
 
 from config.codes import CODES
 from config.rules import DIFFERENT_PODS
-from lbctl.analysis.explanation import explain
-from lbctl.analysis.prediction import predict
+from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.planners.prediction import predict
 from lbctl.migrate import services
 from tests.support.lbctl.clusters import (
     ADDRESS,

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from lbctl.__main__ import main
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.output.formats import format_message, format_table
 from lbctl.output.terminal import colour_status, guarded, progress
 from tests.support.lbctl.clusters import a_cluster, a_pool, an_object

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from lbctl.analysis import steering
-from lbctl.analysis.checks import run_checks
+from lbctl.analysis.daemons import steering
+from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_pod

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from lbctl.analysis.transfer_preflight import NO_COMMON_NODE, Backend, Preflight, check
+from lbctl.analysis.planners.transfer_preflight import NO_COMMON_NODE, Backend, Preflight, check
 from tests.support.lbctl.clusters import ADDRESS, a_cluster, a_pool, a_service, an_advertisement, an_object, endpoints
 
 ONLY_OLD = [{"matchLabels": {"app": "old"}}]

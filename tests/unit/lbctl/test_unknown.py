@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from config.bgp_sessions import BGP_SESSIONS
-from lbctl.analysis.changes import applied, outcome
-from lbctl.analysis.checks import run_checks
-from lbctl.analysis.members import members
+from lbctl.analysis.daemons.members import members
+from lbctl.analysis.doctor.checks import run_checks
+from lbctl.analysis.planners.changes import applied, outcome
 from lbctl.commands import doctor, explain, peers, pools, status
 from lbctl.facts.api import CONFIG_KINDS, kinds
 from lbctl.facts.model import Facts

@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
-from lbctl.analysis.explanation import explain
-from lbctl.analysis.prediction import predict
+from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.planners.prediction import predict
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import CLAIM, a_cluster, a_pool, a_service, an_advertisement, announced, endpoints
 from tests.support.lbctl.statuses import DOWN, bgp, controller, speaker

@@ -1,0 +1,1 @@
+"""BGP: the sessions, and why a peer does not get a route."""

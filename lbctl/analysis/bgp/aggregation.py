@@ -1,0 +1,32 @@
+"""Warns about the Local Services of a cluster that routers reach only by an aggregate (config/aggregation.py). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from config import aggregation
+from config.node_addresses import read as addresses_in
+from lbctl.analysis.findings import Finding
+from lbctl.analysis.planners.prediction import compiled
+from lbctl.facts.model import Facts
+from metallb_py.kube import objects
+
+
+def warnings(services: Iterable[objects.Service], facts: Facts) -> list[Finding]:
+    """Return a finding for each of these Services that is affected."""
+    local = [service for service in services if service.spec.external_traffic_policy == "Local"]
+    if not local:
+        return []
+    config = compiled(facts).config
+    findings = []
+    for service in local:
+        ingress = service.status.load_balancer.ingress or ()
+        addresses = addresses_in(("ExternalIP", entry.ip) for entry in ingress)
+        pool = config.pool_of(addresses)
+        if pool is None:
+            continue
+        versions = {address.version for address in addresses}
+        labels = service.metadata.labels or {}
+        if text := aggregation.without_host_route(config, pool, labels, versions):
+            findings.append(Finding(aggregation.CODE, f"{service.key}: {text}"))
+    return findings

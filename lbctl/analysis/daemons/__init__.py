@@ -1,0 +1,1 @@
+"""The controller and the speakers: their Pods, membership, writes and optional parts."""

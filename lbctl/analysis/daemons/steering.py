@@ -1,0 +1,200 @@
+"""What the speakers report about traffic steering, for `lbctl doctor`, `explain` and `maintenance`."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
+
+from msgspec import UNSET
+
+from config.text import join_limited
+from lbctl.analysis.daemons.members import JOIN_ADVICE, non_members
+from lbctl.analysis.findings import Finding
+from lbctl.facts.model import Facts
+from metallb_py.status.steering import DirectReturnStatus, SteeringStatus
+
+NODES_SHOWN = 5
+SERVICES_SHOWN = 3
+SHARES_SHOWN = 20
+
+
+def _reports(facts: Facts) -> Mapping[str, SteeringStatus]:
+    return facts.sections(lambda status: status.steering or None)
+
+
+def _direct_returns(facts: Facts) -> Mapping[str, DirectReturnStatus]:
+    return facts.sections(lambda status: status.direct_server_return)
+
+
+def _without_report(facts: Facts) -> set[str]:
+    """Return the nodes whose speaker has responded, but of which it is unknown whether they steer."""
+    return {node for node, status in facts.speakers.items() if status.steering is UNSET}
+
+
+def _nodes_by_problem(facts: Facts) -> dict[str, list[str]]:
+    """Return the reporting nodes by their problem, which is empty where steering works."""
+    nodes: dict[str, list[str]] = defaultdict(list)
+    for node, report in _reports(facts).items():
+        nodes[report.problem].append(node)
+    return nodes
+
+
+def _turned_on(facts: Facts) -> set[str]:
+    with_flag = {pod.node for pod in facts.daemons_of("speaker") if pod.node and pod.is_on("traffic-steering")}
+    return with_flag.union(_reports(facts))
+
+
+def turned_off(facts: Facts) -> list[str]:
+    """Return the nodes whose speaker runs without it."""
+    with_pod = {pod.node for pod in facts.daemons_of("speaker") if pod.node}
+    with_speaker = with_pod | (facts.speakers.keys() - _without_report(facts))
+    return sorted(with_speaker - _turned_on(facts))
+
+
+def _findings(facts: Facts) -> list[Finding]:
+    nodes = _nodes_by_problem(facts)
+    nodes["the speaker runs without --traffic-steering, unlike the others"] = turned_off(facts)
+    findings = [
+        Finding("LB076", f"Traffic steering does not work on {join_limited(names, NODES_SHOWN)}: {problem}.")
+        for problem, names in nodes.items()
+        if problem and names
+    ]
+    outside = sorted(non_members(_reports(facts), facts))
+    if outside:
+        text = f"Traffic steering does not work on {join_limited(outside, NODES_SHOWN)}: not in the memberlist cluster."
+        findings.append(Finding("LB076", text, JOIN_ADVICE))
+    return [*findings, *_return_routes(facts)]
+
+
+def _return_routes(facts: Facts) -> Iterator[Finding]:
+    unrouted: set[tuple[str, int]] = set()
+    for report in _direct_returns(facts).values():
+        unrouted.update(report.no_return_route)
+    for node, version in sorted(unrouted):
+        yield Finding(
+            "LB076",
+            f"Direct server return leaves out {node}: it has no IPv{version} default route, or its gateway does not answer.",
+            advice=f"Give {node} the route to the clients that the other nodes have; see `ip -{version} route` and `ip neighbour` there.",
+        )
+
+
+def _arp_flux(facts: Facts) -> Iterator[Finding]:
+    """Steering probes tell the other nodes the right MAC address, so this matters only without them."""
+    untested = [node for node, report in _reports(facts).items() if report.untested]
+    for node in untested:
+        pairs = facts.speakers[node].arp_flux or ()
+        for interface, other in pairs[:1]:  # One example is enough, since the remedy is for the whole node.
+            text = f"{node} also answers ARP for {interface} on {other}, where packets that other nodes forward may be lost."
+            yield Finding("LB076", text, "Set net.ipv4.conf.all.arp_ignore=1 on all such nodes.", advisory=True)
+
+
+def check(facts: Facts) -> list[Finding] | str | None:
+    """Return a finding for each reason why it does not work on some nodes; or why there is nothing to check."""
+    if not _turned_on(facts):
+        is_known = bool(facts.speakers) and facts.speakers.keys() <= set(turned_off(facts))
+        return "traffic steering is not turned on" if is_known else None
+    return [*_findings(facts), *_arp_flux(facts)]
+
+
+def not_checked(facts: Facts) -> list[str]:
+    """Return why it cannot be said to work; nothing if it is known not to."""
+    if _findings(facts):
+        return []
+    reasons = []
+    expected = _turned_on(facts) | _without_report(facts)
+    silent = sorted(expected - _reports(facts).keys())
+    if silent:
+        reasons.append(f"no report from {join_limited(silent, NODES_SHOWN)}")
+    nodes_by_doubt: dict[str, list[str]] = defaultdict(list)
+    for node, report in _reports(facts).items():
+        untested = "the speaker is too old to test the network" if report.untested is None else report.untested
+        doubt = untested or report.presumed
+        nodes_by_doubt[doubt].append(node)
+    reasons += [f"{join_limited(nodes, NODES_SHOWN)}: {doubt}" for doubt, nodes in nodes_by_doubt.items() if doubt]
+    return reasons or facts.unreported("direct server return", lambda status: status.direct_server_return)
+
+
+def service_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
+    """Yield what the announcing nodes do with a Service's traffic, and which nodes cannot steer it."""
+    if not announcers:
+        return
+    for problem, nodes in _nodes_by_problem(facts).items():
+        if problem:
+            yield f"{join_limited(nodes, NODES_SHOWN)}: {problem}"
+    for node, report in _reports(facts).items():
+        if node not in announcers:
+            continue
+        direct_return = facts.speaker(node).direct_server_return
+        divides = direct_return is not None and any(ip in direct_return.shares for ip in ips)
+        if divides and report.presumed:
+            yield f"{node}: {report.presumed}"
+        avoided = ", ".join(f"{name}, which {why}" for name, why in report.avoided.items())
+        if key in report.steered:
+            yield f"{node} avoids the endpoints on {avoided}"
+        elif key in report.skipped:
+            yield f"{node} still uses the endpoints on {avoided}, because {report.skipped[key]}"
+        for ip in ips:
+            for previous, count in report.forwarded.get(ip, {}).items():
+                if count:
+                    yield f"{node} forwards {count} open connections for {ip} to {previous}"
+    yield from _redirect_notes(key, facts)
+
+
+def _redirect_notes(key: str, facts: Facts) -> Iterator[str]:
+    """Yield where connections from a Service's Pods to other Pods are redirected, as for an ingress controller."""
+    nodes_by_note: dict[str, list[str]] = defaultdict(list)
+    for node, report in _reports(facts).items():
+        redirected = report.redirected
+        if key not in redirected.clients:
+            continue
+        for lost, services in redirected.to.items():
+            why = report.avoided.get(lost, "is avoided")
+            note = f"{lost} {why}, so connections to its Pods of {join_limited(services, SERVICES_SHOWN)} go to other Pods"
+            nodes_by_note[note].append(node)
+    for note, nodes in nodes_by_note.items():
+        yield f"{note}, from this Service's Pods on {join_limited(nodes, NODES_SHOWN)}"
+
+
+def share_notes(key: str, ips: Collection[str], announcers: Collection[str], facts: Facts) -> Iterator[str]:
+    """Yield each node's share of a Service with direct server return, or why one node serves it."""
+    for node in sorted(announcers):
+        report = facts.speaker(node).direct_server_return
+        if report is None:
+            continue
+        if why := report.obstacles.get(key):
+            yield f"{node} serves all connections: {why}"
+        yield from _divisions(report, ips)
+
+
+def bgp_share_notes(key: str, ips: Collection[str], facts: Facts) -> Iterator[str]:
+    """Yield the same for BGP, where every node divides the connections, and each segment has its own shares."""
+    nodes_by_obstacle: dict[str, list[str]] = defaultdict(list)
+    notes: list[str] = []
+    for node, report in _direct_returns(facts).items():
+        if obstacle := report.obstacles.get(key):
+            nodes_by_obstacle[obstacle].append(node)
+        notes += _divisions(report, ips)
+    for obstacle, nodes in nodes_by_obstacle.items():
+        yield f"off on {join_limited(nodes, NODES_SHOWN)}: {obstacle}"
+    yield from dict.fromkeys(notes)
+
+
+def _divisions(report: DirectReturnStatus, ips: Collection[str]) -> Iterator[str]:
+    for ip in ips:
+        shares = report.shares.get(ip)
+        if not shares:
+            continue
+        holders = [f"{node} ({share:.0%})" for node, share in shares.items()]
+        yield f"{ip} is served by {join_limited(holders, SHARES_SHOWN)}"
+        for node, reason in report.left_out.get(ip, {}).items():
+            yield f"{node} takes no share of {ip}: {reason}"
+
+
+def forwarded_to(node: str, facts: Facts) -> int | None:
+    """Return how many open connections the other nodes forward to a node; None while they are not counted yet."""
+    if _without_report(facts) & _turned_on(facts):
+        return None
+    counts = []
+    for report in _reports(facts).values():
+        counts += [owners[node] for owners in report.forwarded.values() if node in owners]
+    return None if None in counts else sum(filter(None, counts))

@@ -1,0 +1,158 @@
+"""The list of the checks that `lbctl doctor` runs on the facts, in the order of its output. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lbctl.analysis.bgp import peers
+from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
+from lbctl.analysis.doctor import cluster, configuration, processes
+from lbctl.analysis.doctor.framework import Check, CheckResult, run_check
+from lbctl.analysis.findings import Finding
+from lbctl.analysis.nodes import node_health
+from lbctl.facts.model import Facts
+
+CHECKS: Final = (
+    Check(
+        "cluster",
+        "kube-proxy leaves ARP to the speakers",
+        cluster.check_kube_proxy,
+        before=True,
+        title="kube-proxy's ConfigMap does not select IPVS without strictARP",
+    ),
+    Check(
+        "cluster",
+        "the ports 7946 and 179 are free on the nodes",
+        cluster.check_host_ports,
+        before=True,
+        title="no other Pod declares a host port that the speakers need, and no speaker reports one taken",
+    ),
+    Check(
+        "cluster",
+        "no other load balancer serves the Services",
+        cluster.check_other_load_balancers,
+        before=True,
+        title="no other Pod runs ServiceLB, kube-vip for Services, PureLB, OpenELB or MetalLB",
+    ),
+    Check(
+        "cluster",
+        "pools and the cluster's own networks do not overlap",
+        cluster.check_overlaps,
+        before=True,
+        title="pool ranges overlap no Node's IPs or podCIDR, and no assigned cluster IP",
+    ),
+    Check("cluster", "every node has an address of its own, in one IP family", cluster.check_node_addresses, before=True),
+    Check(
+        "cluster", "no old configuration is left", cluster.check_legacy_config, before=True, title="no legacy MetalLB ConfigMap"
+    ),
+    Check(
+        "cluster",
+        "some node may announce",
+        cluster.check_exclude_label,
+        before=True,
+        title="not all nodes are excluded from load balancing by their label",
+    ),
+    Check(
+        "processes",
+        "Kubernetes lets the Pods start",
+        processes.check_admission,
+        title="controller and speaker Pods pass admission, according to their Events",
+    ),
+    Check(
+        "processes",
+        "the controller and a speaker on every node are ready",
+        processes.check_pods,
+        title="a controller Pod is ready, and a speaker Pod on every Linux node",
+    ),
+    Check(
+        "processes", "speakers hear each other", processes.check_memberlist, title="all speakers are in the memberlist cluster"
+    ),
+    Check(
+        "processes",
+        "everybody hears from the API server",
+        processes.check_watches,
+        title="API server watches are current in the daemons that responded",
+    ),
+    Check(
+        "processes",
+        "BGP sessions are up",
+        processes.check_sessions,
+        title="BGP sessions are established",
+        unverified=peers.not_checked,
+    ),
+    Check(
+        "configuration",
+        "everything that is configured is in force",
+        configuration.check_configuration,
+        title="the configuration is valid, according to the ConfigurationStates",
+    ),
+    Check(
+        "configuration",
+        "pools have free addresses and are advertised",
+        configuration.check_pools,
+        title="an advertisement selects every pool, and no Service waits for a full one",
+    ),
+    Check("configuration", "Gateways have the IPs that they request", configuration.check_gateways),
+    Check("processes", "nodes pass their health checks", processes.check_health, unverified=node_health.not_checked),
+    Check(
+        "processes",
+        "traffic steering works on every node",
+        steering.check,
+        title_with_findings="traffic steering is off or limited on some nodes",
+        advisory=True,
+        unverified=steering.not_checked,
+    ),
+    Check(
+        "configuration",
+        "BGP peers use BFD",
+        configuration.check_bfd,
+        title="every BGPPeer sets a bfdProfile or a short hold time",
+        advisory=True,
+    ),
+    Check(
+        "configuration",
+        "Local Services have host routes",
+        configuration.check_aggregation,
+        title="no Local Service is advertised only as an aggregate",
+        advisory=True,
+    ),
+    Check(
+        "processes",
+        "fast failover can act",
+        fast_failover.check,
+        title="fast failover can act: enough speakers vote, may mark Pods, and reach their peers",
+        advisory=True,
+    ),
+    Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
+    Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
+    Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
+    Check("cluster", "no node is in maintenance", cluster.check_maintenance),
+)
+
+
+def run_checks(facts: Facts, *, before: bool = False) -> list[CheckResult]:
+    """Run all checks, or those that work before an installation."""
+    if before:
+        return [run_check(check, facts) for check in CHECKS if check.before]
+    return [run_check(check, facts) for check in CHECKS]
+
+
+def installation_findings(facts: Facts) -> list[Finding]:
+    """Return the problems of the daemons, the configuration and the pools, for `lbctl status` and the dashboard."""
+    checks = (
+        causes.pod_findings,
+        configuration.check_configuration,
+        processes.check_watches,
+        processes.check_memberlist,
+        processes.check_health,
+        processes.check_sessions,
+        configuration.check_pools,
+        configuration.check_gateways,
+        cluster.check_maintenance,
+    )
+    findings: list[Finding] = []
+    for check in checks:
+        output = check(facts)
+        if output is not None and not isinstance(output, str):
+            findings += output
+    return findings

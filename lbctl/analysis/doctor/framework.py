@@ -1,0 +1,97 @@
+"""A check of `lbctl doctor`, and how its output becomes a result. Pure.
+
+A check whose facts could not be read is UNKNOWN, and one with nothing to check is SKIP; neither is OK. FAIL needs evidence that
+a client is harmed or that the installation is broken. Any other finding is advisory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+
+from config.codes import CODES
+from lbctl.analysis import findings as general
+from lbctl.analysis.advice import fitted
+from lbctl.analysis.findings import Finding
+from lbctl.facts.model import Facts
+
+CheckOutput = Iterable[Finding] | str | None
+"""A check's findings; a string with the reason if it does not apply; None if the result is unknown."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """One check. `claim` identifies it in JSON and never changes; `title`, if set, replaces it in text."""
+
+    group: str
+    claim: str
+    run: Callable[[Facts], CheckOutput]
+    before: bool = False
+    """Whether it works before anything is installed."""
+    title: str = ""
+    title_with_findings: str = ""
+    """It replaces a claim that would read as reassurance above a warning."""
+    advisory: bool = False
+    """Whether its findings are warnings, which leave the exit status at 0."""
+    unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
+    """What it could not check; with any, the result is not OK but UNKNOWN."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """The result of a check. `known` is false if it could not run; `left_out` lists what it did not cover."""
+
+    group: str
+    claim: str
+    findings: tuple[Finding, ...]
+    known: bool = True
+    left_out: tuple[str, ...] = ()
+    title: str = ""
+    warnings: tuple[Finding, ...] = ()
+    skipped: str = ""
+    """Why the check does not apply."""
+    subject: str = ""
+    """The object that it is about, if its findings do not name it."""
+
+    @property
+    def status(self) -> str:
+        """The result in one word. An incomplete check is not OK."""
+        if self.findings:
+            return "FAIL"
+        if self.skipped:
+            return "SKIP"
+        if not self.known:
+            return "UNKNOWN"
+        if self.warnings or self.left_out:
+            return "WARN"
+        return "OK"
+
+    @property
+    def headline(self) -> str:
+        """The result in a few words. Unlike the title, it states the claim only if that holds."""
+        claim = self.title or self.claim
+        problems = self.findings or self.warnings
+        if problems:
+            titles = {CODES[problem.code].title: None for problem in sorted(problems)}
+            what = "; ".join(titles)
+            return f"{self.subject}: {what}" if self.subject else what
+        if self.skipped:
+            return self.skipped
+        return claim if self.status == "OK" else f"not verified: {claim}"
+
+
+def run_check(check: Check, facts: Facts) -> CheckResult:
+    """Run one check, and sort its findings into failures and warnings."""
+    output = check.run(facts)
+    left_out = tuple(check.unverified(facts))
+    known = output is not None and not left_out
+    result = CheckResult(check.group, check.claim, (), known=known, left_out=left_out, title=check.title)
+    if isinstance(output, str):
+        return replace(result, known=False, skipped=output)
+    findings = output or ()
+    if check.advisory:
+        findings = [replace(finding, advisory=True) for finding in findings]
+    failures, warnings = general.by_severity(fitted(finding, facts) for finding in findings)
+    if findings and check.title_with_findings:
+        result = replace(result, title=check.title_with_findings)
+    return replace(result, findings=failures, warnings=warnings)

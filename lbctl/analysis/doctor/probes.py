@@ -1,0 +1,326 @@
+"""Plans the network probes of `lbctl doctor` and evaluates their results. Pure; lbctl.facts.probe_client sends them.
+
+Each IP is probed from a node that does not announce it, as a client would reach it. What was not probed or is inconclusive is
+listed as not checked, and is never a finding. Silence without a visible cause is a warning, since a network need not admit the nodes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from typing import Any
+
+from config.networks import Networks
+from config.text import join_limited
+from lbctl.analysis.advice import ANOTHER_NODE_ANSWERS, fitted
+from lbctl.analysis.doctor.framework import CheckResult
+from lbctl.analysis.findings import Finding, by_severity
+from lbctl.analysis.nodes import interfaces, node_health, node_paths
+from lbctl.analysis.services import endpoints, reachability
+from lbctl.facts.model import Attempt, Connection, Facts
+from metallb_py.kube.objects import Service, ServicePort
+from speaker.layer2.probe.policy import MAX_TARGETS
+
+ProbeResult = Mapping[str, Any]
+GROUP = "Services"
+CLAIM = "the right node answers for each address, and its port accepts connections"
+TITLE = "from another node, layer 2 IPs resolve to the announcing node, and their TCP ports accept connections"
+_ATTEMPTS = {"accepted": Attempt.ACCEPTED, "refused": Attempt.REFUSED, "nothing": Attempt.NO_RESULT}
+_CONFIRM = "The network may treat nodes differently, so run `lbctl probe` on a client. If that fails too:"
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """An ARP/NDP probe for a Service's IP, which `owner` announces, and a TCP connection to `port` unless that is 0."""
+
+    service: str
+    address: str
+    port: int
+    owner: str
+
+    @property
+    def name(self) -> str:
+        """Its port, as 80/TCP."""
+        return f"{self.port}/TCP"
+
+
+@dataclass(frozen=True, slots=True)
+class ProbePlan:
+    """The probes for each node, and what is skipped, with the reason."""
+
+    probes: Mapping[str, Sequence[Probe]]
+    left_out: tuple[str, ...] = ()
+
+
+_Ranked = tuple[int, Probe]
+"""A probe, after its position among the probes of its IP."""
+
+
+def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> ProbePlan:
+    """Distribute the layer 2 IPs, or `only` those of one Service, over the nodes that can probe. None probes its own IPs."""
+    if facts.layer2 is None or facts.services is None:
+        return ProbePlan({}, ("cannot read Services or ServiceL2Statuses",))
+    announcer_counts = Counter(announcement.service for announcement in facts.layer2)
+    # A Service with several announcers is failing over, or has LB041.
+    owners = {
+        announcement.service: announcement.node for announcement in facts.layer2 if announcer_counts[announcement.service] == 1
+    }
+    wanted: list[_Ranked] = []
+    untested: dict[str, list[str]] = {}
+    for service in facts.services:
+        if service.key in owners and only in {None, service.key}:
+            wanted += _probes_of(service, owners[service.key], facts, untested)
+    probes, left_out = _distribute(wanted, probers, facts)
+    bgp = facts.bgp or ()
+    only_routed = {announcement.service for announcement in bgp} - announcer_counts.keys()
+    if wanted and only_routed:
+        untested["advertised only over BGP"] = sorted(only_routed)
+    for why, subjects in untested.items():
+        distinct = list(dict.fromkeys(subjects))
+        left_out.append(f"{join_limited(distinct, 5)}: {why}")
+    return ProbePlan(probes, tuple(left_out))
+
+
+def _probes_of(service: Service, owner: str, facts: Facts, untested: dict[str, list[str]]) -> Iterator[_Ranked]:
+    """Yield the probes for the IPs and ports of a Service, and add what gets none to `untested` under its reason."""
+    owners_plan = facts.speaker(owner).plan
+    owned = None if owners_plan is None else owners_plan.owned
+    for entry in service.status.load_balancer.ingress or ():
+        ip = entry.ip
+        if not ip:
+            continue
+        if owned is not None and ip not in owned:
+            untested.setdefault("its node does not answer for it", []).append(ip)
+            continue
+        version = 6 if ":" in ip else 4
+        unserved = endpoints.unserved_ports(service, version, owner, facts)
+        ports = _ports(service, unserved, untested) or [0]  # Without a port, ARP or NDP can still be tried.
+        for rank, port in enumerate(ports):
+            yield rank, Probe(service.key, ip, port, owner)
+
+
+def _distribute(wanted: Sequence[_Ranked], probers: Sequence[str], facts: Facts) -> tuple[dict[str, list[Probe]], list[str]]:
+    """Return the probes of each node, and messages about those that no node can take."""
+    networks = reachability.networks(facts)
+    probes: dict[str, list[Probe]] = {}
+    load: Counter[str] = Counter()
+    unreachable: set[str] = set()
+    excess = {"IPs": 0, "ports": 0}
+    for rank, probe in sorted(wanted, key=lambda ranked: ranked[0]):  # Every IP gets a probe before any gets a second.
+        other_nodes = [node for node in probers if node != probe.owner]
+        on_subnet = [node for node in other_nodes if _reaches(networks.get(node), probe.address)]
+        free = [node for node in on_subnet if load[node] < MAX_TARGETS]
+        if free:
+            reliable = [node for node in free if node not in node_health.with_bad_link(facts)]
+            prober = _best_prober(reliable or free, endpoints.ready_nodes(probe.service, facts), load)
+            probes.setdefault(prober, []).append(probe)
+            load[prober] += 1
+        elif on_subnet:
+            excess["IPs" if rank == 0 else "ports"] += 1
+        else:
+            unreachable.add(probe.address)
+    left_out = []
+    if unreachable:
+        left_out.append(f"{len(unreachable)} IPs: no other node with a speaker is on their subnet")
+    left_out += [f"{count} more {what}: each node tests at most {MAX_TARGETS}" for what, count in excess.items() if count]
+    return probes, left_out
+
+
+def _best_prober(nodes: Sequence[str], endpoint_nodes: set[str | None], load: Counter[str]) -> str:
+    """Return the node with the fewest probes. One that has all endpoints comes last, because a timeout there proves nothing."""
+
+    def rank(node: str) -> tuple[bool, int, str]:
+        return endpoint_nodes == {node}, load[node], node
+
+    return min(nodes, key=rank)
+
+
+def _ports(service: Service, unserved: Container[ServicePort], untested: dict[str, list[str]]) -> list[int]:
+    """Return the ports of a Service that a node can try, and add the others to `untested` under their reason."""
+    testable = []
+    for port in service.spec.ports or ():
+        if port in unserved:
+            why = "no endpoint has the port (LB067)"
+        elif port.protocol != "TCP":
+            why = "only TCP ports are tried"
+        elif service.spec.load_balancer_source_ranges:
+            why = "loadBalancerSourceRanges may exclude the nodes"
+        else:
+            testable.append(port.port)
+            continue
+        untested.setdefault(why, []).append(f"{service.key} port {port.port}/{port.protocol}")
+    return testable
+
+
+def _reaches(networks: Networks | None, address: str) -> bool:
+    """Return whether a node is on the IP's subnet; True if its subnets are unknown."""
+    if networks is None:
+        return True
+    return any(ip_address(address) in network for _, network in networks)
+
+
+def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[str] = ()) -> CheckResult:
+    """Return the check result for the probes, each given with the probing node and its result."""
+    findings: list[Finding] = []
+    inconclusive: Counter[str] = Counter()
+    answered = {node for node, _, result in probed if _said(result) in {"accepted", "refused"}}
+    for node, probe, result in probed:
+        if "refusal" in result:
+            inconclusive[f"test from node {node} failed: {result['refusal']}"] += 1
+        elif error := _connection(result).get("error"):
+            inconclusive[f"TCP test from node {node} failed: {error}"] += 1
+            if _is_conclusive(facts, probe, result):
+                findings += _findings(facts, node, probe, result)
+        elif bad_link := _silenced_by(facts, node, probe, result):
+            inconclusive[f"{probe.service}: a test got no reply, but the link of node {bad_link} is unreliable"] += 1
+        elif not _is_conclusive(facts, probe, result):
+            inconclusive[f"who replied: the speaker on node {probe.owner} does not report its MAC addresses"] += 1
+        else:
+            of_probe = list(_findings(facts, node, probe, result))
+            codes = [finding.code for finding in of_probe]
+            only_timed_out = codes == ["LB072"] and _said(result) == "nothing"
+            doubt = _doubt_about_timeout(facts, node, probe, answered) if only_timed_out else ""
+            if doubt:
+                inconclusive[f"{probe.service}: port {probe.port} did not answer node {node}, but {doubt}"] += 1
+            else:
+                findings += (fitted(finding, facts, facts.service(probe.service)) for finding in of_probe)
+    missing = (*left_out, *inconclusive)
+    nothing_to_probe = not probed and not missing
+    skipped = "no IP is announced over layer 2" if nothing_to_probe else ""
+    failures, warnings = by_severity(findings)
+    return CheckResult(
+        GROUP,
+        CLAIM,
+        failures,
+        warnings=tuple(replace(warning, advice=f"{_CONFIRM} {warning.remedy}") for warning in warnings),
+        known=len(probed) > inconclusive.total() or not missing,
+        left_out=missing,
+        skipped=skipped,
+        title=TITLE,
+    )
+
+
+def uncontested(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
+    """Return the IPs for which only speakers replied."""
+    addresses = set()
+    for _, probe, result in probed:
+        if result.get("replies") and _all_from_nodes(result["replies"]):
+            addresses.add(probe.address)
+    return frozenset(addresses)
+
+
+def _all_from_nodes(replies: Sequence[ProbeResult]) -> bool:
+    return all(reply.get("node") for reply in replies)
+
+
+def accepted(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> frozenset[str]:
+    """Return the IPs that accepted a connection."""
+    return frozenset(probe.address for _, probe, result in probed if _said(result) == "accepted")
+
+
+def connections(probed: Sequence[tuple[str, Probe, ProbeResult]]) -> tuple[Connection, ...]:
+    """Return the connections that were accepted, refused or lost, unless a foreign host may have done that."""
+    made = []
+    for node, probe, result in probed:
+        attempt = _ATTEMPTS.get(_said(result) or "")
+        if attempt is not None and _all_from_nodes(result["replies"]):
+            made.append(Connection(node, probe.name, attempt))
+    return tuple(made)
+
+
+def _connection(result: ProbeResult) -> ProbeResult:
+    return result.get("connection") or {}
+
+
+def _said(result: ProbeResult) -> str | None:
+    return _connection(result).get("said")
+
+
+def _silenced_by(facts: Facts, prober: str, probe: Probe, result: ProbeResult) -> str:
+    """Return a node other than the owner whose bad link may have lost the probe; empty if there is none."""
+    crossed: set[str | None] = {prober}
+    if result["replies"]:
+        if _said(result) != "nothing" or not _all_from_nodes(result["replies"]):
+            return ""
+        service = facts.service(probe.service)
+        if service is not None and service.spec.external_traffic_policy != "Local":
+            crossed |= endpoints.ready_nodes(probe.service, facts) - {probe.owner}
+    return min(node_health.with_bad_link(facts).intersection(crossed), default="")
+
+
+def _doubt_about_timeout(facts: Facts, node: str, probe: Probe, answered: Container[str]) -> str:
+    """Return why a timeout may be the probing node's doing, as with an eBPF data plane; empty if it counts."""
+    own_probes = facts.speaker(node).probes
+    ever_answered = own_probes is not None and own_probes.ever_answered
+    if node not in answered and not ever_answered:
+        return "no SYN from that node was ever answered: its CNI may intercept them"
+    if endpoints.ready_nodes(probe.service, facts) == {node}:
+        return "all endpoints are on that node: its CNI may keep their replies"
+    return ""
+
+
+def _is_conclusive(facts: Facts, probe: Probe, result: ProbeResult) -> bool:
+    """Return whether the replies of nodes can be told from those of foreign hosts."""
+    macs_known = result.get("all_known") or interfaces.macs(probe.owner, facts)
+    return bool(macs_known) or _all_from_nodes(result["replies"])
+
+
+def _findings(facts: Facts, node: str, probe: Probe, result: ProbeResult) -> Iterator[Finding]:
+    owner = probe.owner
+    owners_macs = interfaces.macs(owner, facts)
+    about = f"{probe.service}: {probe.address}"
+    replies: Sequence[ProbeResult] = result["replies"]
+    if not replies:
+        text = f"{about} is announced by node {owner}, but an ARP/NDP request from node {node} got no reply"
+        yield _no_carrier(facts, node, probe) or Finding("LB070", text, advisory=True)
+        return
+    expected = []
+    unexpected = []
+    for reply in replies:
+        if reply.get("node") == owner or reply["mac"] in owners_macs:
+            expected.append(reply)
+        else:
+            unexpected.append(reply)
+    only_nodes = all(reply.get("node") for reply in unexpected)
+    advice = ANOTHER_NODE_ANSWERS if only_nodes else ""
+    for reply in unexpected:
+        who = f"node {reply['node']} ({reply['mac']})" if reply.get("node") else f"a foreign host with MAC {reply['mac']}"
+        text = f"{about} is announced by node {owner}, but {who} replies {'too' if expected else 'instead'}"
+        proxied = not expected and not reply.get("node") and _said(result) == "accepted"
+        yield Finding("LB071", f"{text}, as with proxy ARP" if proxied else text, advice, advisory=proxied)
+    if _said(result) == "refused" and not unexpected:
+        yield Finding("LB072", f"{about} port {probe.port} refuses connections (tested from node {node})", port=probe.name)
+    if _said(result) == "nothing" and not unexpected:
+        text = f"{about} port {probe.port} times out (tested from node {node})"
+        yield _dropped(facts, probe, expected[0]["mac"]) or Finding("LB072", text, port=probe.name, advisory=True)
+
+
+def _no_carrier(facts: Facts, prober: str, probe: Probe) -> Finding | None:
+    """Explain an unanswered probe by a lost link, on the owner or on the node that probed."""
+    announcing = interfaces.announcing(probe.owner, probe.address, facts)
+    for node, links in ((probe.owner, announcing), (prober, interfaces.of_node(prober, facts))):
+        facing = interfaces.facing(links, probe.address)
+        has_carrier = any(link.carrier for link in facing.values())
+        if facing and not has_carrier:
+            cause = f"{', '.join(facing)} of node {node} has no carrier"
+            text = f"{probe.service}: {probe.address} is unreachable from node {prober}: {cause}"
+            return Finding("LB073", text, advisory=node == prober)
+    return None
+
+
+def _dropped(facts: Facts, probe: Probe, mac: str) -> Finding | None:
+    """Explain an unanswered SYN by a setting of the interface that answered ARP or NDP, or by the node's routes and bridges."""
+    announcing = interfaces.announcing(probe.owner, probe.address, facts)
+    used = {name: link for name, link in announcing.items() if link.mac == mac}
+    finding = interfaces.drops(probe.owner, probe.address, used, facts, from_subnet=True)
+    if finding is None:
+        address = ip_address(probe.address)
+        obstacles = node_paths.obstacles(probe.service, address, [probe.owner], facts)
+        suspects = node_paths.suspects(probe.service, address, [probe.owner], facts)
+        candidates = [*obstacles, *(replace(suspect, advisory=True) for suspect in suspects)]
+        finding = next(iter(candidates), None)
+    if finding is None:
+        return None
+    return replace(finding, text=f"{probe.service}: {finding.text}")

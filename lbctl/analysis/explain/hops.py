@@ -1,0 +1,355 @@
+"""Arranges a Service's explanation along the path of a packet, for `lbctl explain` and the dashboard. Pure.
+
+Each hop is judged by its own evidence, so a fault without a rule still shows as the hop that failed or was not tested. A finding
+goes to the hop that the symptoms of its code suggest; only the exceptions are listed here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Final
+
+from config.codes import Symptom
+from config.text import join_limited
+from controller import observe
+from controller.decide.announced import advertisements_of
+from lbctl.analysis.explain import ranking
+from lbctl.analysis.explain.explanation import SHARES, Explanation, Step
+from lbctl.analysis.findings import Finding
+from lbctl.analysis.nodes import node_health
+from lbctl.analysis.planners.prediction import compiled
+from lbctl.analysis.services import endpoints, pod_ports
+from lbctl.analysis.services.announcements import announcers
+from lbctl.facts.model import Attempt, Facts
+from metallb_py.kube.objects import Service, ServicePort
+
+IP: Final = "IP"
+ADVERTISEMENT: Final = "advertisement"
+NODE: Final = "node"
+ROUTERS: Final = "routers"
+PROXY: Final = "proxy"
+ENDPOINTS: Final = "endpoints"
+
+_CODES_BY_HOP: Final = {
+    IP: {"LB008", "LB011", "LB017", "LB018", "LB019", "LB021", "LB022", "LB023", "LB024", "LB040", "LB062", "LB063", "LB120"},
+    ADVERTISEMENT: {"LB030", "LB047", "LB051", "LB064", "LB088"},
+    ROUTERS: {"LB042", "LB043", "LB046", "LB066", "LB093"},
+    ENDPOINTS: {"LB012", "LB031", "LB067", "LB069"},
+}
+_BEFORE_THE_NODE: Final = Symptom.UNRESOLVED | Symptom.WRONG_HOST | Symptom.NO_ROUTE | Symptom.SPEAKER_MISSING
+_BEHIND_THE_NODE: Final = Symptom.REFUSED | Symptom.TIMEOUT | Symptom.ROUTED_TIMEOUT
+_HOP_OF_STEP: Final = {
+    "other IPs": IP,
+    "preferred": ADVERTISEMENT,
+    "layer 2": NODE,
+    "health": NODE,
+    "BGP": ROUTERS,
+    "clients": PROXY,
+    "routes": PROXY,
+    "steering": PROXY,
+    SHARES: PROXY,
+    "terminating": ENDPOINTS,
+    "Pending": ENDPOINTS,
+}
+_PING: Final = Step("ping", "not answered by default; test with a port of the Service", "worked out here")
+"""Many users take a working IP for dead because it does not answer ping."""
+
+
+class State(StrEnum):
+    """The result of one hop."""
+
+    OK = "OK"
+    WARN = "WARN"
+    FAIL = "FAIL"
+    NOT_TESTED = "not tested"
+
+
+@dataclass(frozen=True, slots=True)
+class Hop:
+    """One stage of the path. `text` is its evidence, or why it was not tested; `test` says how to test it."""
+
+    name: str
+    state: State
+    text: str = ""
+    test: str = ""
+    hint: str = ""
+    """A guess with its remedy, for something that may also be intended."""
+    findings: tuple[Finding, ...] = ()
+    notes: tuple[Step, ...] = ()
+    data: Mapping[str, object] = field(default_factory=dict)
+    """The numbers and names in `text`, for programs."""
+
+    @property
+    def lines(self) -> list[str]:
+        """Its problems, and then what else is known."""
+        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in self.findings]
+        if self.text and not any(finding.text in self.text for finding in self.findings):
+            lines.append(self.text)
+        return lines
+
+    def as_data(self) -> Mapping[str, object]:
+        """Return the hop for JSON and YAML output."""
+        return {
+            "hop": self.name,
+            "state": self.state,
+            "detail": self.text,
+            "test": self.test,
+            "hint": self.hint,
+            "findings": [finding.as_data() for finding in self.findings],
+            **self.data,
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class PacketPath:
+    """The hops of a Service, the facts that belong to none, and the overall result.
+
+    That is OK, WARN, FAIL or UNKNOWN, or PARTIAL if all hops passed that could be tested.
+    """
+
+    hops: tuple[Hop, ...]
+    remarks: tuple[Step, ...]
+    status: str
+    summary: str
+
+
+def follow(explanation: Explanation, facts: Facts) -> PacketPath:
+    """Return the path of a packet to a Service. It ends at the first hop if there is no IP of ours to send it to."""
+    view = facts.service(explanation.service)
+    hops = [_ip(explanation)]
+    if explanation.addresses and explanation.reason not in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
+        hops += _later_hops(explanation, view, facts)
+    names = [hop.name for hop in hops]
+    located: dict[str, list[Finding]] = {}
+    for finding in (*explanation.findings, *explanation.warnings):
+        name = _existing(_hop_of(finding, view, facts), names)
+        located.setdefault(name, []).append(finding)
+    notes: dict[str, list[Step]] = {}
+    remarks = []
+    for step in explanation.chain:
+        if _is_evidence(step):
+            continue
+        if step.what in _HOP_OF_STEP:
+            notes.setdefault(_existing(_HOP_OF_STEP[step.what], names), []).append(step)
+        else:
+            remarks.append(step)
+    if explanation.announced and not explanation.broken:
+        remarks.append(_PING)
+    hops = [_with_findings(hop, located.get(hop.name, ()), explanation) for hop in hops]
+    hops = [replace(hop, notes=tuple(notes.get(hop.name, ()))) for hop in hops]
+    status, summary = _summary(explanation, hops, remarks)
+    return PacketPath(tuple(hops), tuple(remarks), status, summary)
+
+
+def _is_evidence(step: Step) -> bool:
+    """Return whether the text of a hop has this fact already."""
+    working_session = step.what == "BGP" and "; session" not in step.fact
+    return working_session or step.what in {"address", "endpoints"}
+
+
+def _later_hops(explanation: Explanation, view: Service | None, facts: Facts) -> Iterator[Hop]:
+    advertisement = _advertisement(explanation, view, facts)
+    yield advertisement
+    only_bgp = advertisement.data.get("bgp") and not advertisement.data.get("layer2")
+    if explanation.announced_by or not (explanation.routers or only_bgp):
+        yield _node(explanation, facts)
+    if explanation.routers or (only_bgp and not explanation.announced_by):
+        yield _routers(explanation)
+    yield _proxy(explanation, facts)
+    yield _endpoints(explanation, view, facts)
+    if view is None:
+        yield Hop("ports", State.NOT_TESTED, "the Service could not be read", _read_more("Services"))
+        return
+    for port in view.spec.ports or ():
+        yield _port(view, port, facts)
+
+
+def _hop_of(finding: Finding, view: Service | None, facts: Facts) -> str:
+    if finding.port and view is not None:
+        return PROXY if _fails_on_the_way(finding, view, facts) else f"port {finding.port}"
+    for name, codes in _CODES_BY_HOP.items():
+        if finding.code in codes:
+            return name
+    if finding.explains(_BEHIND_THE_NODE) and not finding.explains(_BEFORE_THE_NODE):
+        return PROXY
+    return NODE
+
+
+def _fails_on_the_way(finding: Finding, view: Service, facts: Facts) -> bool:
+    """Return whether a probe through the IP was lost, or failed although the Pod's own port is open."""
+    if finding.code != "LB072":
+        return False
+    refused = pod_ports.through_ip(view.key, finding.port, facts, Attempt.REFUSED)
+    return not refused or pod_ports.is_open(view.key, finding.port, facts)
+
+
+def _existing(name: str, names: Sequence[str]) -> str:
+    """Return the hop of that name, or the one that stands in for it on this path."""
+    if name in names:
+        return name
+    return next(candidate for candidate in (NODE, ROUTERS, IP) if candidate in names)
+
+
+def _with_findings(hop: Hop, findings: Sequence[Finding], explanation: Explanation) -> Hop:
+    """A port that is known not to work has failed, even if that is only a warning for the Service as a whole."""
+    if not findings:
+        return hop
+    fails = hop.state is State.FAIL or any(finding in explanation.findings for finding in findings)
+    text = "" if hop.state is State.NOT_TESTED else hop.text
+    test = "" if fails else hop.test
+    state = State.FAIL if fails else State.WARN
+    return replace(hop, state=state, text=text, test=test, hint="", findings=tuple(findings))
+
+
+def _step_text(explanation: Explanation, what: str) -> str:
+    return next((step.fact for step in explanation.chain if step.what == what), "")
+
+
+def _read_more(kinds: str) -> str:
+    return f"use a kubeconfig that may list {kinds}"
+
+
+def _probe(key: str) -> str:
+    return f"run `lbctl probe {key}` on a client"
+
+
+def _ip(explanation: Explanation) -> Hop:
+    if not explanation.addresses:
+        return Hop(IP, State.FAIL, explanation.detail)
+    text = " and ".join(explanation.addresses)
+    if explanation.pool:
+        text += f" from pool {explanation.pool}"
+    said = _step_text(explanation, "address")
+    is_routine = said.startswith(("the Service has ", "assigned ")) and ";" not in said
+    if said and not is_routine:
+        text = said if explanation.addresses[0] in said else f"{text}: {said}"
+    return Hop(IP, State.OK, text)
+
+
+def _advertisement(explanation: Explanation, view: Service | None, facts: Facts) -> Hop:
+    if view is not None and facts.has_all_config:
+        selecting = advertisements_of(observe.service(view), compiled(facts).config)
+        layer2 = [entry.name for entry in selecting.layer2]
+        bgp = [entry.name for entry in selecting.bgp]
+        names = [f"L2Advertisement {name}" for name in layer2] + [f"BGPAdvertisement {name}" for name in bgp]
+        if names:
+            return Hop(ADVERTISEMENT, State.OK, join_limited(names, 4), data={"layer2": layer2, "bgp": bgp})
+    if explanation.announced:
+        return Hop(ADVERTISEMENT, State.OK, "the speakers have one that selects it")
+    if view is None or not facts.has_all_config:
+        return Hop(ADVERTISEMENT, State.NOT_TESTED, "the configuration could not be read", _read_more("metallb.io resources"))
+    return Hop(ADVERTISEMENT, State.NOT_TESTED, "none is known to select the IP")
+
+
+def _not_announced(name: str, explanation: Explanation) -> Hop:
+    """Return the hop of a Service without a known announcer. If the cause lies here, its finding fails the hop."""
+    if explanation.announced or not explanation.certain:
+        return Hop(name, State.NOT_TESTED, explanation.detail, _probe(explanation.service))
+    if explanation.as_intended:
+        return Hop(name, State.NOT_TESTED, "another program must announce it", _probe(explanation.service))
+    return Hop(name, State.NOT_TESTED, "it is not announced while another hop fails")
+
+
+def _node(explanation: Explanation, facts: Facts) -> Hop:
+    node = explanation.announced_by
+    if node is None:
+        return _not_announced(NODE, explanation)
+    text = f"Announced by {node}"
+    successors: list[str] = []
+    rest = explanation.detail
+    election = ranking.find(rest, facts.elections(explanation.service).values())
+    if election is not None and election.nodes[0] == node and rest.startswith(election.text):
+        successors = ranking.successors(election)
+        text += ranking.suffix(election)
+        rest = rest.removeprefix(election.text).lstrip(";,: ")
+    if rest:
+        text += f"; {rest}"
+    if facts.uncontested.issuperset(explanation.addresses):
+        text += "; it answers another node's ARP or NDP"
+    return Hop(NODE, State.OK, text, data={"node": node, "next": successors})
+
+
+def _routers(explanation: Explanation) -> Hop:
+    if not explanation.routers or not explanation.announced:
+        return _not_announced(ROUTERS, explanation)
+    peers = [f"to {peer} by {join_limited(nodes, 5)}" for peer, nodes in explanation.routers.items()]
+    text = f"Advertised {'; '.join(peers)}. Only a router shows whether it accepts the route"
+    return Hop(ROUTERS, State.OK, text, data={"routers": explanation.routers})
+
+
+def _proxy(explanation: Explanation, facts: Facts) -> Hop:
+    key = explanation.service
+    connections = facts.connections.get(key, ())
+    if lost := [entry for entry in connections if entry.attempt is Attempt.NO_RESULT]:
+        text = f"a connection from node {lost[0].node} to {lost[0].port} timed out, but that node may be the cause"
+        hint = "If clients time out too, check the NetworkPolicies, kube-proxy, the nodes' firewalls and the Pod network (CNI)."
+        return Hop(PROXY, State.NOT_TESTED, text, _probe(key), hint)
+    accepted = [entry for entry in connections if entry.attempt is Attempt.ACCEPTED]
+    if accepted:
+        ports = sorted({entry.port for entry in accepted})
+        text = f"{explanation.announced_by} forwarded connections from node {accepted[0].node} to {join_limited(ports, 5)}"
+        return Hop(PROXY, State.OK, text, data={"ports": ports})
+    if not explanation.announced:
+        return Hop(PROXY, State.NOT_TESTED, "no node is known to get its traffic")
+    text = "no connection through the IP was confirmed"
+    nodes = announcers(key, facts).nodes
+    if nodes and nodes <= node_health.forwarding(facts):
+        text += f"; the forwarding checks through {join_limited(sorted(nodes), 3)} pass"
+    return Hop(PROXY, State.NOT_TESTED, text, _probe(key))
+
+
+def _endpoints(explanation: Explanation, view: Service | None, facts: Facts) -> Hop:
+    if view is None or not facts.has_read("slices", view.key):
+        return Hop(ENDPOINTS, State.NOT_TESTED, "they could not be read", _read_more("EndpointSlices"))
+    text = _step_text(explanation, "endpoints")
+    ready = endpoints.ready_count(view.key, facts)
+    state = State.OK if ready or endpoints.is_served(view, facts) else State.FAIL
+    return Hop(ENDPOINTS, state, text, data={"ready": ready})
+
+
+def _port(view: Service, port: ServicePort, facts: Facts) -> Hop:
+    name = pod_ports.name_of(port)
+    result = pod_ports.judge(view, port, facts)
+    tried = [pod for pod in facts.pod_ports.get(view.key, ()) if pod.port == name]
+    data = {"port": port.port, "protocol": port.protocol, "target_ports": sorted({pod.number for pod in tried})}
+    hop = Hop(f"port {name}", State.NOT_TESTED, result.detail, _probe(view.key), result.hint, data=data)
+    if result.state is pod_ports.PortState.OPEN:
+        return replace(hop, state=State.OK, test="")
+    has_endpoints = facts.has_read("slices", view.key) and endpoints.is_served(view, facts)
+    is_closed = result.state is pod_ports.PortState.CLOSED
+    if is_closed or (has_endpoints and port in endpoints.unserved_ports(view, None, None, facts)):
+        return replace(hop, state=State.FAIL, test="")
+    if facts.has_read("slices", view.key) and not has_endpoints:
+        return replace(hop, text="there is no Pod to try", test="")
+    if view.key not in facts.pod_ports:
+        return replace(hop, test=f"run `lbctl explain {view.key}` with a kubeconfig")
+    if port.protocol == "SCTP":
+        return replace(hop, test="connect with an SCTP client")
+    return hop
+
+
+def _summary(explanation: Explanation, hops: Sequence[Hop], remarks: Sequence[Step]) -> tuple[str, str]:
+    """Return the status and its sentence. FAIL and UNKNOWN agree with the exit status, and OK needs every hop to pass."""
+    names: dict[State, list[str]] = {}
+    for hop in hops:
+        names.setdefault(hop.state, []).append(hop.name)
+    if any(step.what == "Warning" for step in remarks):
+        names.setdefault(State.WARN, []).append("the Service")
+    leads = {State.FAIL: "Fails at", State.WARN: "Warning about", State.NOT_TESTED: "Not tested:"}
+    sentences = [f"{lead} {join_limited(names[state], 6)}." for state, lead in leads.items() if state in names]
+    has_hint = any(hop.hint for hop in hops) or any(step.what == "hint" for step in remarks)
+    if has_hint:
+        sentences.append("See the hint.")
+    if not sentences:
+        return "OK", f"Every hop passed. To test the path from outside, {_probe(explanation.service)}."
+    if explanation.as_intended and not explanation.broken:
+        if names.keys() == {State.OK}:
+            return "OK", "Every hop passed, but see the hint."
+        if not names.keys() <= {State.OK, State.NOT_TESTED}:
+            return "WARN", " ".join(sentences)
+        if has_hint:
+            return "PARTIAL", " ".join(sentences)
+        return "PARTIAL", f"No fault found, but not tested: {join_limited(names[State.NOT_TESTED], 6)}."
+    return "FAIL" if explanation.certain else "UNKNOWN", " ".join(sentences)

@@ -1,0 +1,1 @@
+"""The nodes: their addresses, interfaces, routes and health."""

@@ -1,0 +1,1 @@
+"""Predictions, made by running the daemons' own planners on the facts."""
