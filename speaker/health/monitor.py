@@ -1,12 +1,14 @@
-"""Keeps this node's health report up to date, and shows its faults in the log, Events and a metric."""
+"""Keeps this node's health report up to date, and shows its faults in the log, Events and a metric.
+
+The report also has the BGP sessions. bgp_start.py and lost_sessions.py say what a restart of the speaker means for them.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
-from config.model import Peer
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
 from metallb_py.status.health import ImpairmentStatus, ProbesStatus
@@ -15,6 +17,7 @@ from speaker.bgp.advertising.eligibility import peers_of_node
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, GatewayState, Steers, peer_id
 from speaker.decide.world import World
+from speaker.health.bgp_start import BgpStart
 from speaker.health.checks import HealthChecker
 from speaker.health.exchange import HealthExchange
 from speaker.health.impairments import Impairment, ImpairmentKind
@@ -57,14 +60,13 @@ class HealthMonitor:
         self._log = get_logger("health")
         self._reported: tuple[Fault, ...] = ()
         self._impairments: Mapping[ImpairmentKind, Impairment] = {}
-        self._bgp_starting = True
-        self._established: set[str] = set()
+        self._bgp_start = BgpStart()
         self._set_metric()
         if exchange is not None:
             asyncio.get_running_loop().call_later(BGP_START_S, self._end_bgp_start, dirty)
 
     def _end_bgp_start(self, dirty: asyncio.Event) -> None:
-        self._bgp_starting = False
+        self._bgp_start.is_over = True
         dirty.set()
 
     def sync(self, *, bgp_sessions: Mapping[str, bool]) -> None:
@@ -74,36 +76,22 @@ class HealthMonitor:
         if self._checks is not None and self._exchange is not None:
             self._checks.sync()
             self._report_impairments(self._checks.reliability.impairments)
-            peers = peers_of_node(world.cluster, world.me)
-            down = sorted(peer_id(peer.name) for peer in peers if not bgp_sessions.get(peer.name))
-            usable = any(bgp_sessions.values()) and len(down) <= PEERS_DOWN_MAX
-            self._follow_bgp_start(peers, bgp_sessions)
-            may_be_graceful = not self._observer.stores.bgp_known or any(peer.graceful_restart for peer in peers)
-            starting = self._bgp_starting and may_be_graceful
-            established: dict[str, bool] = {peer.name: False for peer in peers}
-            established.update(bgp_sessions)
-            record = self.sessions.record(established)
-            self._exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
+            self._publish_bgp(self._exchange, world, bgp_sessions)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
 
-    def _follow_bgp_start(self, peers: Iterable[Peer], bgp_sessions: Mapping[str, bool]) -> None:
-        """End the start once a session that is down no longer means that its router retains the predecessor's routes.
-
-        Sessions open one by one, those with BFD seconds after the others. A session that ends takes its routes with it.
-        """
-        established = {name for name, is_up in bgp_sessions.items() if is_up}
-        graceful = {peer.name for peer in peers if peer.graceful_restart}
-        all_have_opened = bool(established) and graceful <= established
-        one_has_ended = not self._established <= established
-        self._established = established
-        if all_have_opened or one_has_ended or self._inherits_no_routes():
-            self._bgp_starting = False
-
-    def _inherits_no_routes(self) -> bool:
-        """Return whether the previous speaker is known to have left no routes in any router."""
-        last = self._predecessor()
-        return last is not None and not (last.bgp or last.bgp_restarting or last.bgp_starting)
+    def _publish_bgp(self, exchange: HealthExchange, world: World, bgp_sessions: Mapping[str, bool]) -> None:
+        """Put the state of this node's BGP sessions into its health report."""
+        peers = peers_of_node(world.cluster, world.me)
+        down = sorted(peer_id(peer.name) for peer in peers if not bgp_sessions.get(peer.name))
+        usable = any(bgp_sessions.values()) and len(down) <= PEERS_DOWN_MAX
+        self._bgp_start.update(peers, bgp_sessions, self._predecessor())
+        may_be_graceful = not self._observer.stores.bgp_known or any(peer.graceful_restart for peer in peers)
+        starting = may_be_graceful and not self._bgp_start.is_over
+        established: dict[str, bool] = {peer.name: False for peer in peers}
+        established.update(bgp_sessions)
+        record = self.sessions.record(established)
+        exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
 
     def _predecessor(self) -> HealthReport | None:
         """Return the last report of this node's previous speaker, if a stand-in has passed it on."""

@@ -51,7 +51,20 @@ IPS_PER_BATCH: Final = 100
 class Steering:
     """Coordinates connection forwarding and endpoint avoidance.
 
-    Keep the tasks of `kernel`, `cleaner` and `probes` running. `publish` tells the other speakers what this one can do.
+    Keep the tasks of `kernel`, `cleaner` and `probes` running.
+
+    Args:
+        observer: Has the current snapshot of the cluster.
+        plan: This node's layer 2 decisions.
+        membership: Carries messages to the other speakers, and knows which are alive.
+        hosts: Probes the hosts of lost speakers.
+        reporter: Shows the state to operators.
+        publish: Tells the other speakers what this one can do.
+        probing: Whether to send steering probes.
+        host: Access to nftables, conntrack, routes and sysctls.
+        proxy: The client for kube-proxy's health check.
+        open_port: Opens the sockets of steering probes.
+        pods: The redirects of connections to Pod IPs; None if those are off.
     """
 
     def __init__(
@@ -262,6 +275,9 @@ class Steering:
         self._hosts.keep(self._avoider.in_use.union(*draining))
         self._follow_loading()
         self._publish_phase()
+        if not self._has_backlog:
+            self._gaps.update(self._observer.world)
+        self._slow_failure_detection_if_needed()
         self._report()
 
     def _to_watch(self) -> Watched:
@@ -286,8 +302,8 @@ class Steering:
         if self.kernel.loader.problem:
             self._forwarder.advance(PhaseEvent.UPDATES_FAIL, self._now())
         elif is_current:
-            awaits_probe = probed.untested and probed.evidence.unproven
-            self._forwarder.advance(PhaseEvent.RULES_AWAIT_PROBE if awaits_probe else PhaseEvent.RULES_COMPLETE, self._now())
+            event = PhaseEvent.RULES_AWAIT_PROBE if self._awaits_probe() else PhaseEvent.RULES_COMPLETE
+            self._forwarder.advance(event, self._now())
 
     def _publish_phase(self) -> None:
         phase = self._forwarder.phase
@@ -317,32 +333,60 @@ class Steering:
             return False
         return published.evidence.proven == self.probes.results.evidence.proven
 
+    def _rules_problem(self) -> str:
+        """Return why this node's forwarding rules do not work; empty if they do."""
+        return self.kernel.forwarding_problem or self.kernel.loader.problem or self.kernel.proxy_problem
+
+    def _awaits_probe(self) -> bool:
+        """Return whether a link still waits for its first steering probe to pass."""
+        probed = self.probes.results
+        return bool(probed.untested and probed.evidence.unproven)
+
+    def _forwarding_problem(self) -> str:
+        """Return a known reason why connections would not survive a move of an IP; empty if there is none."""
+        problem = self._rules_problem() or self.probes.results.problem
+        if problem:
+            return problem
+        return "" if self._awaits_probe() else self._gaps.first
+
+    def _false_alarm_risk(self) -> str:
+        """Return why a needless failover could break connections; empty if steering would keep them."""
+        probed = self.probes.results
+        if probed.only_bgp_failed:  # Such IPs have no shares, so a false alarm moves nothing there.
+            risk = self._rules_problem() or self._gaps.first
+        elif self._awaits_probe():
+            risk = self._forwarding_problem() or probed.untested
+        else:
+            risk = self._forwarding_problem()
+        if risk:
+            return risk
+        world = self._observer.world
+        is_stand_in = any(health.restart.stand_in == world.me for health in world.cluster.health.values())
+        return "a node without a speaker could get an IP" if is_stand_in else ""
+
+    def _slow_failure_detection_if_needed(self) -> None:
+        """Ask all speakers for slower failure detection while a false alarm could break connections, or end that request."""
+        risk = self._false_alarm_risk()
+        reason = f"traffic steering cannot keep connections: {risk}" if risk else ""
+        self._membership.request_patience(reason)
+
     def _report(self) -> None:
+        """Pass the current state to the log, Events, metrics and /status."""
         forwarder = self._forwarder
         kernel = self.kernel
         world = self._observer.world
         probed = self.probes.results
-        if not self._has_backlog:
-            self._gaps.update(world)
-        pending = probed.untested if probed.evidence.unproven else ""
-        broken = kernel.forwarding_problem or kernel.loader.problem or kernel.proxy_problem
-        cannot_keep = broken or probed.problem or ("" if pending else self._gaps.first)
-        doubt = cannot_keep or pending
-        if probed.only_bgp_failed:  # Such IPs have no shares, so a false alarm moves nothing there.
-            doubt = broken or self._gaps.first
-        if not doubt and any(health.restart.stand_in == world.me for health in world.cluster.health.values()):
-            doubt = "a node without a speaker could get an IP"
-        self._membership.request_patience(doubt and f"traffic steering cannot keep connections: {doubt}")
+        forwarding_problem = self._forwarding_problem()
         if kernel.checked.is_set():
             self._reporter.problems(
-                cannot_keep,
+                forwarding_problem,
                 kernel.avoidance_problem
                 or kernel.avoidance_error
                 or kernel.deleting.problem
                 or self.cleaner.job.problem
                 or kernel.finding_pods.problem
                 or kernel.proxy_problem,
-                quietly=kernel.proxy_starting and cannot_keep == kernel.proxy_problem,
+                quietly=kernel.proxy_starting and forwarding_problem == kernel.proxy_problem,
             )
         self._reporter.untested = probed.untested
         self._reporter.presumed = kernel.presumption
