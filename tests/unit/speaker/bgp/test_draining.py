@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -121,6 +123,27 @@ def test_the_name_of_an_interface_does_not_identify_an_unnumbered_router(peers: 
     cluster = a_cluster(an_ad(), peers=peers)
     named = {name: replace(one, labels={**one.labels, HOSTNAME: name}) for name, one in cluster.nodes.items()}
     assert ("tor" in withdrawals(LEAVING, replace(cluster, nodes=named), ME)) == withdrawn
+
+
+@pytest.mark.parametrize(
+    ("peer", "difference", "is_same_router"),
+    [
+        (ONE, {"source_address": ip_address("192.0.2.99")}, True),
+        (ONE, {"address": ip_address("192.0.2.9")}, False),
+        (ONE, {"port": 1179}, False),
+        (ONE, {"vrf": "red"}, False),
+        (unnumbered("one"), {}, True),
+        (unnumbered("one"), {"interface": "eth2"}, False),
+        (unnumbered("one"), {"port": 1179}, False),
+        (unnumbered("one"), {"vrf": "red"}, False),
+    ],
+)
+def test_only_a_session_with_the_same_router_replaces_a_route(peer: Peer, difference: dict, *, is_same_router: bool) -> None:
+    of_a = dataclasses.replace(peer, node_selectors=ONLY_A)
+    of_b = dataclasses.replace(peer, name="from-b", node_selectors=ONLY_B, **difference)
+    cluster = a_cluster(an_ad(), peers=(of_a, of_b))
+    named = {name: replace(node, labels={HOSTNAME: name}) for name, node in cluster.nodes.items()}
+    assert ("one" in withdrawals(LEAVING, replace(cluster, nodes=named), ME)) == is_same_router
 
 
 @pytest.mark.parametrize(
