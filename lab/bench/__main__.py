@@ -7,7 +7,6 @@ import ast
 import asyncio
 import importlib
 import inspect
-import os
 import pkgutil
 import signal
 import sys
@@ -15,10 +14,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from lab.network import guard
-from lab.network.isolation import isolate
+from lab.bench.support.isolation import leave_host_network
 from lab.paths import LabError
-from lab.runtime import private_home
 from lab.supervision.lifecycle import PrerequisiteError
 
 COMMAND: Final = "python -m lab.bench"
@@ -52,14 +49,6 @@ def _listing() -> str:
     return "\n".join(lines)
 
 
-def _leave_host_network() -> None:
-    """Go on with nothing but loopback, by the same rule as tests."""
-    if isolate() is None:
-        guard.install(Path(os.devnull))
-    else:
-        private_home.make_reachable()
-
-
 def _run(name: str, module: str, words: Sequence[str]) -> int:
     benchmark = importlib.import_module(module)
     parser = argparse.ArgumentParser(prog=f"{COMMAND} {name}", description=benchmark.__doc__, formatter_class=_Help)
@@ -70,7 +59,7 @@ def _run(name: str, module: str, words: Sequence[str]) -> int:
             benchmark.DOWNLOAD()
         if hasattr(benchmark, "prepare"):
             benchmark.prepare(options)
-        _leave_host_network()
+        leave_host_network()
         signal.signal(signal.SIGTERM, signal.default_int_handler)  # Like Ctrl-C, so that labs and namespaces are removed.
         succeeded = benchmark.run(options)
         if inspect.iscoroutine(succeeded):

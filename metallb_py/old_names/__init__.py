@@ -1,5 +1,6 @@
-"""Keeps the module names of earlier releases working, for `import` and for `python -m`. table.py lists them.
+"""Keeps the module, function and class names of earlier releases working, for `import` and for `python -m`.
 
+table.py lists them.
 An installation has old_names.pth in its site-packages, which calls install() when Python starts. This package therefore
 imports next to nothing. Nothing of ours uses an old name.
 """
@@ -11,7 +12,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
 from types import CodeType, ModuleType
 
-from metallb_py.old_names.table import NEW_NAMES
+from metallb_py.old_names.table import NEW_MEMBERS, NEW_NAMES
 
 TYPE_CHECKING = False  # Importing typing would slow down every start.
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ class _Finder:
     """It comes before Python's own finders, which would load a second copy of a module below an old package name."""
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name in NEW_MEMBERS:
+            return _spec_with_old_members(name, path)
         new_name = _new_name(name, path)
         if new_name is None:
             return None
@@ -61,6 +64,31 @@ class _Alias:
         """For `python -m`."""
         code: CodeType = self._script.loader.get_code(self._script.name)  # type: ignore[union-attr]
         return code
+
+
+def _spec_with_old_members(name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+    """Find a module as Python does. Its loader keeps its class, which coverage tools and importlib.resources rely on."""
+    spec = PathFinder.find_spec(name, path)
+    if spec is not None and spec.loader is not None:
+        spec.loader.create_module = _create_module  # type: ignore[method-assign]
+    return spec
+
+
+def _create_module(spec: ModuleSpec) -> ModuleType | None:
+    """Return an empty module that looks up the old names of its members when they are used (PEP 562)."""
+    members = NEW_MEMBERS.get(spec.name)
+    if members is None:  # The modules of a zip file share their loader.
+        return None
+
+    def old_member(name: str) -> object:
+        if name not in members:
+            raise AttributeError(f"module {spec.name!r} has no attribute {name!r}")
+        new_module, _, new_name = members[name].rpartition(":")
+        return getattr(import_module(new_module or spec.name), new_name)
+
+    module = ModuleType(spec.name)
+    vars(module)["__getattr__"] = old_member
+    return module
 
 
 def _new_name(name: str, path: Sequence[str] | None) -> str | None:

@@ -89,4 +89,4 @@ def test_benchmarks_start_only_through_the_command_that_leaves_the_hosts_network
     sources = (ROOT / "lab" / "bench").rglob("*.py")
     programs = {path.name: text for path in sources if '__name__ == "__main__"' in (text := path.read_text())}
     assert programs.keys() == {"__main__.py", "engine.py"}  # The engine runs inside a benchmark's namespace.
-    assert re.search(r"^ +_leave_host_network\(\)$", programs["__main__.py"], re.MULTILINE)
+    assert re.search(r"^ +leave_host_network\(\)$", programs["__main__.py"], re.MULTILINE)

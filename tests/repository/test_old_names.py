@@ -1,5 +1,8 @@
-"""The module names of earlier releases keep working, and nothing of ours uses them."""
+"""The names of earlier releases keep working, and nothing of ours uses them."""
 
+import importlib
+import json
+import pkgutil
 import re
 import subprocess
 import sys
@@ -7,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from metallb_py.old_names.table import NEW_NAMES
+from metallb_py.old_names.table import NEW_MEMBERS, NEW_NAMES
+from tests.support.marks import system
+from tools.release import names as released_names
 
 ROOT = Path(__file__).parents[2]
 IMPORT_BOTH = """
@@ -25,6 +30,47 @@ def python(*words, at):
 def test_every_old_name_imports_the_same_module_as_the_new_one(tmp_path):
     done = python("-c", IMPORT_BOTH, at=tmp_path)
     assert done.returncode == 0, done.stderr
+
+
+def test_every_released_name_imports_or_is_listed_as_removed(tmp_path):
+    done = python("-m", "tools.release.names", at=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_names_of_the_previous_release_are_recorded():
+    _, previous, *_ = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert previous in released_names.read_released().versions, "run python -m tools.release.names COMMIT"
+
+
+def test_the_check_finds_lost_names_and_stale_removals():
+    released = {"config.text": "join_limited lost excused", "config.lost": "", "config.lost.child": "Name"}
+    messages = released_names.problems(released, removed={"config.text:excused", "config.text:join_limited"})
+    named = [message.split()[0] for message in messages]
+    assert named == ["config.lost", "config.lost.child", "config.text:lost", "config.text:join_limited"]
+
+
+def test_every_old_function_and_class_is_the_same_object_as_the_new_one():
+    for module, members in NEW_MEMBERS.items():
+        for old, new in members.items():
+            qualified = new if ":" in new else f"{module}:{new}"
+            assert getattr(importlib.import_module(module), old) is pkgutil.resolve_name(qualified), f"{module}:{old}"
+
+
+def test_a_class_that_never_existed_is_not_found(tmp_path):
+    assert "cannot import name 'Nothing'" in python("-c", "from speaker.bfd.hub import Path, Nothing", at=tmp_path).stderr
+
+
+def test_the_helper_for_benchmarks_keeps_its_documented_name(tmp_path):
+    assert python("-c", "from bench.isolation import leave_host_network", at=tmp_path).returncode == 0
+
+
+@system
+@pytest.mark.needs("root")
+def test_a_released_benchmark_prints_only_its_json(tmp_path):
+    done = python("-m", "bench.bfd", "--sessions=1", "--minutes=0.01", at=tmp_path)
+    assert done.stdout, done.stderr
+    quiet = json.loads(done.stdout)["bfd"]["quiet"]
+    assert quiet.keys() == {"seconds", "false_downs", "longest_gap_ms", "cpu_percent_of_a_core", "load"}
 
 
 def test_a_module_of_a_moved_package_is_loaded_once(tmp_path):

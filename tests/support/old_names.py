@@ -5,5 +5,6 @@ INSTALLED_COMMANDS = (
     ("-m", "cli.entry", "--version"),
     ("-m", "bootstrap.version"),
     ("-c", "import kube.client, metallb_kernel.packets.arp, telemetry.log"),
+    ("-c", "from speaker.health.prober import Prober"),
 )
 """Arguments of Python."""

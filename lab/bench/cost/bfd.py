@@ -8,13 +8,14 @@ session flap is a false positive, and gives the exit status 1. `--minutes 2` is 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
-from lab.bench.support import table, wire
+from lab.bench.support import arguments, table, wire
 from lab.bench.support.processes import busy_loops
 from lab.bench.support.table import Report
 from lab.observation.process_stats import CpuMeter
@@ -38,7 +39,7 @@ def _sessions(sides: Sequence[wire.Program]) -> list[dict[str, Any]]:
     return sessions
 
 
-def _measure(report: Report, what: str, sides: Sequence[wire.Program], seconds: float) -> None:
+def _measure(report: Report, what: str, sides: Sequence[wire.Program], seconds: float) -> dict[str, float]:
     downs_before = sum(session["downs"] for session in _sessions(sides))
     meter = CpuMeter([sides[0].pid])
     time.sleep(seconds)
@@ -48,10 +49,18 @@ def _measure(report: Report, what: str, sides: Sequence[wire.Program], seconds: 
     gap_ms = max(session["longest_gap_ms"] for session in sessions)
     measured = f"{downs} false downs, longest gap {gap_ms} ms, {percent:.2f} % of a core"
     report.add(f"{what}, {seconds:g} s", measured, "0 false downs", table.none(downs))
+    return {
+        "seconds": round(seconds, 1),
+        "false_downs": downs,
+        "longest_gap_ms": gap_ms,
+        "cpu_percent_of_a_core": round(percent, 2),
+        "load": round(os.getloadavg()[0], 1),
+    }
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
+    arguments.add_json(parser)
     parser.add_argument("--minutes", type=float, default=0.25, help="duration of the phase with busy loops")
     parser.add_argument("--sessions", type=int, default=10)
     parser.add_argument("--interval-ms", type=int, default=100)
@@ -70,9 +79,12 @@ def run(options: argparse.Namespace) -> bool:
             sides[-1].send(say="sessions", sessions=wanted)
         all_up = ["up"] * 2 * options.sessions
         wait_for(lambda: [session["state"] for session in _sessions(sides)] == all_up, "all sessions", timeout_s=_READY_S)
-        report = Report()
-        _measure(report, "quiet", sides, _QUIET_S)
+        report = Report(to_stderr=options.json)
+        figures = {"sessions": options.sessions, "interval_ms": options.interval_ms}
+        figures["quiet"] = _measure(report, "quiet", sides, _QUIET_S)
         cores = len(os.sched_getaffinity(0))
         with busy_loops(cores):
-            _measure(report, f"beside {cores} busy loops", sides, 60 * options.minutes)
+            figures[f"beside_{cores}_busy_loops"] = _measure(report, f"beside {cores} busy loops", sides, 60 * options.minutes)
+    if options.json:
+        print(json.dumps({"bfd": figures}))
     return all(row.kept for row in report.rows)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
+import os
 import re
 import tempfile
 import time
@@ -106,9 +108,9 @@ async def bulk(report: Report, folder: Path) -> None:
             withdrawn = await moved([])
             lost = sum(line["event"] == "BGP session lost" for line in lines)
             running.cancel()
-    report.add(f"{ROUTES} routes announced to 4 peers", f"{announced:.2f} s", "<= 7 s")
-    report.add(f"{ROUTES} routes withdrawn from 4 peers", f"{withdrawn:.2f} s", "<= 6 s")
-    report.add("sessions with hold time 3 s lost meanwhile", str(lost), "0")
+    report.add(f"{ROUTES} routes announced to 4 peers", f"{announced:.2f} s", "<= 7 s", key="bulk_announce_s")
+    report.add(f"{ROUTES} routes withdrawn from 4 peers", f"{withdrawn:.2f} s", "<= 6 s", key="bulk_withdraw_s")
+    report.add("sessions with hold time 3 s lost meanwhile", str(lost), "0", key="bulk_lost")
 
 
 def _count(router: Daemon, neighbor: str = "") -> int:
@@ -127,14 +129,21 @@ async def _until(holds: Callable[[], bool], what: str) -> None:
 async def first_route(report: Report, stage: Stage, runs: int) -> None:
     """Time the first route of single new Services."""
     took = [1000 * one.routed["r2"] async for one in bgp.first_route(stage, runs)]
-    report.add(f"Service created -> BIRD forwards to all 3 nodes, {runs} runs", spread(took, "ms"), "median <= 25 ms")
+    report.add(
+        f"Service created -> BIRD forwards to all 3 nodes, {runs} runs",
+        spread(took, "ms"),
+        "median <= 25 ms",
+        key="first_route",
+    )
 
 
 async def node_death(report: Report, stage: Stage, runs: int) -> None:
     """Power off a node, with BFD at 3 x 100 ms."""
     found = [one async for one in bgp.node_death(stage, runs)]
     took = [one.seconds for one in found]
-    report.add(f"node power-off -> its routes gone at FRR and BIRD, {runs} runs", spread(took, "s"), "<= 0.5 s")
+    report.add(
+        f"node power-off -> its routes gone at FRR and BIRD, {runs} runs", spread(took, "s"), "<= 0.5 s", key="node_death"
+    )
 
 
 async def rolling_restart(report: Report, stage: Stage, runs: int) -> None:
@@ -144,7 +153,7 @@ async def rolling_restart(report: Report, stage: Stage, runs: int) -> None:
     asked = sum(one.requests for one in found)
     cut = sum(one.cut for one in found)
     figure = f"{failed} of {asked} failed, {cut} cut"
-    report.add(f"planned stop and rolling restart of all nodes, {runs} runs", figure, "0 failed")
+    report.add(f"planned stop and rolling restart of all nodes, {runs} runs", figure, "0 failed", key="rolling_restart")
 
 
 async def speaker_death(report: Report, stage: Stage, runs: int) -> None:
@@ -158,7 +167,9 @@ async def speaker_death(report: Report, stage: Stage, runs: int) -> None:
             gone = await fabric.routed(address, fabric.every_node - {str(node.ip)}, after=began)
             took.append(1000 * (gone["r2"] - began))
             await bgp.restarted(fabric, address, node.name, pid)
-    report.add(f"speaker killed with -9 -> its routes gone at BIRD, {runs} runs", spread(took, "ms"), "<= 50 ms")
+    report.add(
+        f"speaker killed with -9 -> its routes gone at BIRD, {runs} runs", spread(took, "ms"), "<= 50 ms", key="speaker_death"
+    )
 
 
 async def crowd(report: Report, stage: Stage, _: int) -> None:
@@ -168,9 +179,14 @@ async def crowd(report: Report, stage: Stage, _: int) -> None:
         created = await _create(stage, CROWD)
         await _until(lambda: _count(bird) == sessions * CROWD, f"{CROWD} routes in each of {sessions} sessions")
         took = time.monotonic() - created
-        report.add(f"{CROWD} Services, last create -> all routes from 3 nodes", f"{took:.2f} s", "<= 2 s")
+        report.add(f"{CROWD} Services, last create -> all routes from 3 nodes", f"{took:.2f} s", "<= 2 s", key="crowd_s")
         restarts = [await _restart(fabric, bird) for _ in range(RESTARTS)]
-        report.add(f"speaker started -> its {CROWD} routes at BIRD, {RESTARTS} runs", spread(restarts, "s"), "median <= 2 s")
+        report.add(
+            f"speaker started -> its {CROWD} routes at BIRD, {RESTARTS} runs",
+            spread(restarts, "s"),
+            "median <= 2 s",
+            key="restart_s",
+        )
         await _cost(report, stage)
 
 
@@ -207,10 +223,12 @@ async def _cost(report: Report, stage: Stage) -> None:
     await asyncio.sleep(IDLE_S)
     percents = meter.percents()
     each = ", ".join(f"{_name(child)} {percent:.2f}" for child, percent in zip(children, percents, strict=True))
-    report.add("idle CPU of ExaBGP and BFD, 4 peers, 300 ms x 3", f"{sum(percents):.2f} % of a core ({each})", "<= 1 %")
+    report.add(
+        "idle CPU of ExaBGP and BFD, 4 peers, 300 ms x 3", f"{sum(percents):.2f} % of a core ({each})", "<= 1 %", key="idle_cpu"
+    )
     own, all_ = process_stats.rss_mib(speaker), sum(map(process_stats.rss_mib, (speaker, *children)))
     figure = f"{all_:.0f} MiB, of which the speaker {own:.0f}"
-    report.add(f"RSS of speaker, ExaBGP and BFD, 4 peers, {CROWD} routes", figure, "<= 190, <= 115 MiB")
+    report.add(f"RSS of speaker, ExaBGP and BFD, 4 peers, {CROWD} routes", figure, "<= 190, <= 115 MiB", key="rss")
 
 
 def _name(pid: int) -> str:
@@ -231,13 +249,14 @@ PARTS: Final[Mapping[str, tuple[Callable[[Report, Stage, int], Awaitable[None]],
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
+    arguments.add_json(parser)
     arguments.add_selection(parser, "--only", ("bulk", *PARTS))
     parser.add_argument("--runs", type=int, help="number of runs of each repeated part")
 
 
 async def run(options: argparse.Namespace) -> None:
     """Print each row as it is measured."""
-    report = Report()
+    report = Report(to_stderr=options.json)
     if "bulk" in options.only:
         with tempfile.TemporaryDirectory() as folder:
             await bulk(report, Path(folder))
@@ -246,3 +265,5 @@ async def run(options: argparse.Namespace) -> None:
             async with Stage.set(where) as stage:
                 for part, usual_runs in parts:
                     await part(report, stage, options.runs or usual_runs)
+    if options.json:
+        print(json.dumps({"bgp": report.by_key, "load": os.getloadavg()[0]}))

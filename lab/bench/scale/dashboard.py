@@ -7,11 +7,13 @@ and "complete" the finished layout, in milliseconds after the request.
 from __future__ import annotations
 
 import argparse
+import json
 import threading
 import time
 from collections.abc import Iterator
 from typing import Any
 
+from lab.bench.support import arguments
 from lab.bench.support.table import Report
 from lab.browser import chromium, set_screen
 from lbctl.dashboard.page import Freshness, page
@@ -63,20 +65,24 @@ def facts_with(services: int) -> Facts:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
+    arguments.add_json(parser)
     parser.add_argument("--services", type=int, default=5000)
     parser.add_argument("--times", type=int, default=5)
 
 
 def run(options: argparse.Namespace) -> None:
     """Print a row for lbctl, and one for each time that the page is opened."""
-    report = Report()
+    report = Report(to_stderr=options.json)
     facts = facts_with(options.services)
     begun = time.process_time()
     content = view(facts)
     viewed = time.process_time()
     size = len(page(content, Freshness("", "", 0)))
     written = time.process_time()
-    report.add("lbctl", f"view {1000 * (viewed - begun):.0f} ms, page {1000 * (written - viewed):.0f} ms, {size:,} bytes")
+    cost = {"view_ms": round(1000 * (viewed - begun)), "page_ms": round(1000 * (written - viewed)), "bytes": size}
+    report.add("lbctl", "view {view_ms} ms, page {page_ms} ms, {bytes:,} bytes".format_map(cost))
+    if options.json:
+        print(json.dumps(cost))
     site = DashboardServer(0, "bench")
     site.show(facts)
     threading.Thread(target=site.serve_forever, daemon=True).start()
@@ -86,3 +92,5 @@ def run(options: argparse.Namespace) -> None:
             browser.get(site.url)
             times = browser.execute_script(TIMES)
             report.add("the browser", "first {first} ms, complete {complete} ms, {rows} rows".format_map(times))
+            if options.json:
+                print(json.dumps(times))

@@ -51,21 +51,30 @@ class Row:
 
 
 class Report:
-    """Prints each result as soon as it is measured, with the host's load meanwhile."""
+    """Prints each result as soon as it is measured, with the host's load meanwhile.
 
-    def __init__(self) -> None:
+    With `to_stderr`, it leaves standard output free for JSON.
+    """
+
+    def __init__(self, *, to_stderr: bool = False) -> None:
         self.rows: list[Row] = []
+        self.by_key: dict[str, str] = {}
+        self._output = sys.stderr if to_stderr else sys.stdout
         self._host_load = HostLoad()
-        print(head("benchmark", "result", "target", "verdict", f"host with {os.cpu_count()} cores"), flush=True)
+        print(
+            head("benchmark", "result", "target", "verdict", f"host with {os.cpu_count()} cores"), file=self._output, flush=True
+        )
 
-    def add(self, what: str, measured: str, target: str = "", *shares: float) -> None:
-        """Print a result, from the fields of a Row."""
+    def add(self, what: str, measured: str, target: str = "", *shares: float, key: str = "") -> None:
+        """Print a result, from the fields of a Row. With a `key`, also keep it in `by_key`."""
+        if key:
+            self.by_key[key] = measured
         self.show(Row(what, measured, target, shares))
 
     def show(self, row: Row) -> None:
         """Print a result."""
         self.rows.append(row)
-        print(line(row.what, row.measured, row.target, row.verdict, str(self._host_load)), flush=True)
+        print(line(row.what, row.measured, row.target, row.verdict, str(self._host_load)), file=self._output, flush=True)
 
 
 class Samples:
