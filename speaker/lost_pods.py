@@ -164,7 +164,7 @@ class PodSelection:
         return ""
 
     def _announces_alone(self, key: ServiceKey) -> str:
-        """Return where a mark would leave a Local Service or its sharers unannounced if the node is alive after all, or ""."""
+        """Return where setting Pods not ready would leave a Local Service's IP unannounced if the node is alive; else ""."""
         service = self._world.services.get(key)
         cluster = self._world.cluster
         if service is None or service.policy is not TrafficPolicy.LOCAL:

@@ -71,7 +71,7 @@ class ConflictDetector:
         self._sync_probes()
 
     def follow(self, address: IPAddress, services: Iterable[ServiceKey], winner: NodeName | None, *, answering: bool) -> None:
-        """Record an election for an IP of these Services."""
+        """Update an IP's conflict detection with the result of its election."""
         if not self.state.covers(address):
             return
         now = self._loop.time()

@@ -99,7 +99,10 @@ class ConflictState:
                         self._addresses.setdefault(address, _CheckedAddress()).announced_at = -math.inf
 
     def follow(self, address: IPAddress, winner: NodeName | None, now: float, *, answering: bool, unused: bool) -> None:
-        """Record an election for a covered IP. `unused` says that no node has announced it, whatever this speaker assumed."""
+        """Record the election result for an IP in a pool with conflict detection.
+
+        `unused` says that no node has announced it, whatever this speaker assumed.
+        """
         if address not in self._addresses:
             reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S
             self._addresses[address] = _CheckedAddress(announced_at=-math.inf if reused else math.inf, verified=reused)

@@ -86,7 +86,7 @@ class ProxyGate:
         return not waiting
 
     def group_deadline(self, service: Service, world: World) -> float:
-        """Return the latest deadline() of all Services that move with this one."""
+        """Return the latest deadline of the wait for kube-proxy among all Services that share IPs with this one."""
         wait = self._wait_of(sharing.linked_group(service, world))
         return self._now() + READY_WAIT_S if wait.has_unasked else wait.latest
 
@@ -137,7 +137,7 @@ class ProxyGate:
         return self._boot_deadline
 
     def follow(self, key: ServiceKey, service: Service | None) -> None:
-        """Forget the answers about a Service that no longer has a lasting endpoint here, and those from before kube-proxy ran."""
+        """Drop kube-proxy's cached answers if the Service has no lasting endpoint here, or if they predate kube-proxy's start."""
         if self._presumed and self._has_proxy():
             for presumed in sorted(self._presumed):
                 for ip in self._deadlines.get(presumed, ()):

@@ -157,7 +157,7 @@ def _is_in_outage_grace(facts: Facts, now: float) -> bool:
 
 
 def _lacks_only_endpoints(election: Decision, world: World) -> bool:
-    """Return whether the configuration lets this node announce a Service. An election without endpoints does not tell."""
+    """Return whether this node could announce a Service if it had endpoints. An election without any does not tell."""
     service = world.services.get(election.service)
     if service is None:
         return False

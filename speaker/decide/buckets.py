@@ -81,7 +81,7 @@ def _assign(weights: _Weights, absent: _Weights, *, even: bool) -> Assignment:
 
 
 def _deal(masks: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:
-    """Give each bucket that is not in `masks` to the node with the lowest score that has room; the clearest choices first."""
+    """Assign each bucket that is not in `masks` to the lowest-scoring node that has room, the clearest choices first."""
     if even:
         unit = BUCKETS / sum(weights.values())
         least = {node: floor(unit * weight * (1 - TOLERANCE)) for node, weight in weights.items()}

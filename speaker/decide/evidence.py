@@ -46,12 +46,12 @@ class Evidence(msgspec.Struct, frozen=True, array_like=True):
 
 
 def subnet_id(subnet: Network) -> int:
-    """Return the form in which a subnet is published. It need only differ from the node's other subnets."""
+    """Return the 16-bit hash by which a subnet is published. It need only differ from the node's other subnets."""
     return crc_hqx(subnet.network_address.packed, subnet.prefixlen)
 
 
 def range_ids(ranges: Collection[AddressRange]) -> tuple[int, ...]:
-    """Return the form in which ranges are published."""
+    """Return the short IDs by which address ranges are published; EVERY_RANGE if there are too many."""
     if len(ranges) > RANGES_MAX:
         return (EVERY_RANGE,)
     return tuple(sorted(map(_range_id, ranges)))

@@ -141,7 +141,7 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether only the hold-down is left, so that nothing needs repair."""
+        """Whether the check passes again, and the fault is only published until its hold-down timer ends."""
         return self.recovering and self != UNRELIABLE_LINK
 
     def __str__(self) -> str:
@@ -264,7 +264,7 @@ def has_stayed(delay: PreemptDelay | None) -> bool:
 
 
 class NodeHealth(msgspec.Struct, frozen=True):
-    """What all speakers know of one node."""
+    """One node's health as all speakers see it: its faults, addresses, BGP sessions and restart state."""
 
     faults: tuple[Fault, ...] = ()
     addresses: tuple[InterfaceAddress, ...] = ()

@@ -272,7 +272,7 @@ class PeerTable:
         self._store(node, row)
 
     def back_in_touch(self, node: NodeName) -> None:
-        """Record that a member has said whether it announces (gossip/speaker_info.py)."""
+        """Record that a member that was declared dead has sent its SpeakerInfo again (gossip/speaker_info.py)."""
         row = self[node]
         row.out_of_touch_at = math.inf
         self._store(node, row)
@@ -381,7 +381,7 @@ class PeerTable:
         return frozenset(filter(self._may_have_had_session, nodes))
 
     def with_earlier_sessions(self, health: Health) -> Health:
-        """Return the nodes' health, in which each restart has the `peers_down_before` that follow_sessions() has seen."""
+        """Return the nodes' health, completed with the BGP sessions that each restarting node lacked before its restart."""
         completed = dict(health)
         for node, earlier in self._lacking_sessions.items():
             if node in health and _is_between_sessions(health[node]):

@@ -93,7 +93,10 @@ class Quorum:
         self._coordinators_chosen_from: frozenset[NodeName] = frozenset()
 
     def receive(self, payload: bytes, now: float) -> list[Effect] | None:
-        """Handle a memberlist user message; None if it is no vote. Whoever still votes on a finished incident is told so."""
+        """Record another speaker's vote, and return any reply; None if the message is no vote.
+
+        A speaker that still votes on a finished incident is told that it is over.
+        """
         try:
             vote = msgspec.json.decode(payload, type=Vote)
         except (msgspec.DecodeError, UnicodeDecodeError):

@@ -13,7 +13,7 @@ from config.model import NodeName
 
 
 class Deferral:
-    """The speakers that this one has yet to join, and those of them that it defers to."""
+    """Tracks the speakers that this one has not joined yet, and which of them may be announcing its IPs."""
 
     def __init__(self) -> None:
         self.still_to_join: frozenset[NodeName] = frozenset()

@@ -90,7 +90,7 @@ class Joiner:
         self._log_join_wait()
 
     def defer_if_address_lost(self, address_problem: str) -> None:
-        """Defer to the other speakers until they are joined again, if this node has lost its address.
+        """If this node has lost its address, yield to other speakers' announcements until they are joined again.
 
         `address_problem` describes the loss. It is empty if there is none.
         """

@@ -120,7 +120,7 @@ class PartitionGuard:
         )
 
     def misses_members(self, died_at: Iterable[float]) -> bool:
-        """Return whether a member that was lost in this isolation is among the dead, given when each of those died."""
+        """Return whether a member that was lost in this partition is still dead, given the dead members' times of death."""
         return any(at > self._began_at - UNRELATED_DEATH_S for at in died_at)
 
     def handle(self, event: Event, now: float) -> list[ReadNode]:

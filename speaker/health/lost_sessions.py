@@ -69,7 +69,7 @@ class SessionHistory:
         self._is_ready = True
 
     def record(self, established: Mapping[str, bool]) -> SessionRecord | None:
-        """Take the state of each of this node's BGPPeers, and return what to publish."""
+        """Store whether each of this node's BGP sessions is up, and return the record to publish for the next speaker."""
         states = {peer_id(PeerName(name)): is_up for name, is_up in established.items()}
         up = {peer for peer, is_up in states.items() if is_up}
         self._worked = up | (self._worked & states.keys())

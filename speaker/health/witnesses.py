@@ -61,7 +61,7 @@ def client_networks(world: World, own: Mapping[InterfaceAddress, Link]) -> list[
 
 
 def choose(networks: list[ClientNetwork]) -> list[Witness]:
-    """Return the witnesses. One IP family is enough for an interface, because both use the same link."""
+    """Return the routers to probe. One IP family is enough for an interface, because both use the same link."""
     versions: dict[InterfaceName, int] = {}
     chosen = []
     ipv4_first = sorted(networks, key=lambda network: (network.own.version, network.own))

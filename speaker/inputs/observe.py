@@ -385,7 +385,7 @@ def _selected_labels(config: Config) -> frozenset[str]:
 
 
 def _entangled(world: World, before: Cluster, nodes: frozenset[NodeName]) -> set[ServiceKey]:
-    """Return the Services that these nodes can affect other than by their rank: through another Service, or an IP that they have."""
+    """Return the Services that these nodes affect indirectly: through a shared IP, or because a node has the Service's IP."""
     versions = (cluster.nodes.get(name) for cluster in (before, world.cluster) for name in nodes)
     node_ips = {address for node in versions if node is not None for address in node.addresses}
     held_ips = {address for address, node in world.holders.items() if node in nodes}

@@ -227,7 +227,10 @@ class ProxyArp:
         return decision is not None and decision.announce is not None
 
     def _reaches(self, address: IPAddress) -> bool:
-        """Return whether this node shares the other's longest prefix for an IP. Docker's or a VPN's subnet may contain it too."""
+        """Return whether this node is attached to the other node's most specific subnet for an IP.
+
+        A wider subnet, such as Docker's or a VPN's, may contain the IP too.
+        """
         matches = []
         for interface in self._request.interfaces:
             subnets = map(parse_network, interface.subnets)

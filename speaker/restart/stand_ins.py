@@ -131,7 +131,10 @@ class StandIns:
         return sorted(free, key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName) -> bool:
-        """Return whether a peer has published its acceptance for so long that even a member that was silent meanwhile knows it."""
+        """Ask a peer to stand in, and return whether it has accepted.
+
+        The acceptance must stay published for so long that even a member that was briefly silent has seen it.
+        """
         loop = asyncio.get_running_loop()
         began = missing_at = loop.time()
         while peer not in self._rejected_by and missing_at < began + ANSWER_S:
@@ -195,7 +198,7 @@ class StandIns:
             self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None, macs={})))
 
     def _follow_request(self, node: NodeName, request: StandInRequest) -> None:
-        """Answer also for the Services that the node has begun to announce since its first request."""
+        """Handle a repeated StandInRequest: also answer for the Services that the node has announced since its first."""
         if self._proxy is None or self._proxy.node != node:
             return
         decisions = self._plan.decisions
@@ -278,7 +281,7 @@ class StandIns:
         return "the speaker is back" if self._returned else "the speaker did not return"
 
     def _follow_shutdown(self, node: NodeName) -> None:
-        """Publish the fault that the node's own speaker would, once its Node shuts down."""
+        """Publish NodeDraining on behalf of the node that this one stands in for, once that Node shuts down."""
         own = self._exchange.reports[self._exchange.me]
         if own is None or own.stands_in_for is None or not self._observer.stores.is_node_draining(node):
             return

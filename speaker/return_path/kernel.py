@@ -126,7 +126,7 @@ class ReturnPathKernel:
             await self._routing.delete(through_gateway)
 
     def _reminder(self, interface: str) -> Rule:
-        """Return the rule without effect which records that src_valid_mark was off."""
+        """Return a no-op routing rule, which records in the kernel that an interface's src_valid_mark was off."""
         return Rule(4, self._numbers.priority + 3, Action.NOP, incoming=interface)
 
     async def _remove_other_routes(self, paths: Sequence[ReturnPath]) -> None:

@@ -165,7 +165,7 @@ class DirectReturn:
             self._report(key, before, after)
 
     def _publish(self) -> None:
-        """Bring `shares` up to date."""
+        """Rebuild the public `shares` mapping for the IPs that have changed."""
         if not self._touched_ips:
             return
         shares = dict(self.shares)

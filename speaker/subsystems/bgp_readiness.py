@@ -103,7 +103,7 @@ class BgpReadiness:
         return {PeerName(peer.metadata.name): peer.document.get("spec") or {} for peer in peers}
 
     def _other_sessions(self) -> set[OtherSession] | None:
-        """Return the sessions as last read, and have them read again."""
+        """Return the other speakers' BGP sessions as last read, and request a fresh read."""
         self._others_wanted.set()
         return self._others
 

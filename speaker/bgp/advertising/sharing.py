@@ -33,7 +33,7 @@ from speaker.decide.world import NO_NODES, Cluster, Service, World
 
 
 class GroupChoice(NamedTuple):
-    """Who advertises the IPs of a group."""
+    """The nodes that advertise a group's shared IPs, and those of them that should withdraw early."""
 
     best: frozenset[NodeName]
     """The nodes that advertise them; empty if no node qualifies."""

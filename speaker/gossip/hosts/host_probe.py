@@ -43,7 +43,7 @@ class HostProber:
         return max(remembered_rounds, default=ROUNDS)
 
     async def measure(self, node: str, addresses: Collection[IPAddress]) -> bool:
-        """Return whether a host replies to ICMP or on the kubelet's port, however late.
+        """Return whether a host replies to ICMP or on the kubelet's port, however late, and remember it if it is slow.
 
         It takes two late replies in a row to count as slow: a host that returns from a fault answers what was queued for it.
         """

@@ -80,7 +80,7 @@ _DECODER: Final = msgspec.json.Decoder(Findings | ShutdownNotice)
 
 
 class ProbeHost(msgspec.Struct, frozen=True):
-    """Probe the host of `target`, or only its `address`, and those of the live `controls` for comparison; then call probed()."""
+    """Effect: probe the host of `target`, or only its `address`, and the live `controls` for comparison; then call probed()."""
 
     target: Member
     controls: tuple[Member, ...] = ()
@@ -186,7 +186,7 @@ class HostWatch:
         self._needed = needed
 
     def follow(self, member: Member, addresses: Collection[IPAddress], now: float) -> None:
-        """Probe each of a host's addresses from here, instead of those followed so far."""
+        """Replace the individually probed addresses with these addresses of a member's host."""
         self.followed = [Watch(member, now, address) for address in addresses]
 
     def probed(self, probe: ProbeHost, state: HostState, now: float, *, extra_s: float = 0) -> bool:
@@ -294,7 +294,10 @@ class HostWatch:
         return [SendToMembers(recipients, payload) for payload in payloads]
 
     def _recipients(self) -> tuple[Endpoint, ...]:
-        """Return the responding members after this one. A speaker believes only those before it."""
+        """Return the members that get this speaker's probe results: the responding ones that follow it by name.
+
+        A speaker believes only those before it.
+        """
         later_names = [name for name in self.responding() if name > self.peers.me]
         members = [self.peers.members[name] for name in later_names if name in self.peers.members]
         return tuple(Endpoint(member.address, member.port) for member in members)

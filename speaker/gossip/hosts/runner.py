@@ -76,7 +76,7 @@ class Hosts:
         self._wake.set()
 
     def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
-        """Probe each of a host's addresses from here until the next call or unfollow(); return where the results appear."""
+        """Start probing each of a host's addresses, until the next call or unfollow(); return the watches with the results."""
         self.watch.follow(member, addresses, self._now())
         self._wake.set()
         return self.watch.followed

@@ -109,12 +109,12 @@ class DataPath:
 
     @property
     def is_helping(self) -> bool:
-        """Whether another speaker waits for its results."""
+        """Whether another speaker has requested these probes, and waits for their results."""
         return bool(self._requests or self._cross_check_rounds)
 
     @property
     def is_urgent(self) -> bool:
-        """Whether it needs probes in every round."""
+        """Whether the node must be probed in every round, instead of every other."""
         if self.is_helping or self.state in {DataPathState.SUSPECT, DataPathState.FAILING}:
             return True
         if self.state is DataPathState.SILENT:
@@ -331,7 +331,7 @@ class DataPath:
             self._suspect(group)
 
     def vouched(self, check: Check) -> None:
-        """Take note that a third node's probe passes: only the way between this speaker and the node is broken."""
+        """Record that a third node's probe passes, so that only the path between this speaker and the node is broken."""
         if self.state is DataPathState.SILENT:
             self._vouched_probes = OPINION_PROBES
         elif check is Check.NOT_FORWARDING and self.state in {
@@ -392,7 +392,10 @@ class DataPath:
         return [*resolves, *self._sent[-1], *self._ask_opinions(group)]
 
     def _in_turns(self, controls: list[NodeName], count: int) -> list[NodeName]:
-        """Return the node `count` times, each after a control, so that a full queue loses probes and controls alike."""
+        """Return the order of a round's SYNs: `count` to the probed node, each after one to a control node.
+
+        A full queue then loses probes and controls alike.
+        """
         if not controls:
             return [self._node] * count
         order = []
@@ -409,7 +412,7 @@ class DataPath:
         return [Notify(control, request) for control in group.controls(self._node)]
 
     def _targets(self, group: ProbeGroup, world: World) -> Iterator[_Target]:
-        """Yield the canary, then other suitable Services in turn."""
+        """Yield the Services to probe, each with its IP: first the one that answered last, then the others in turn."""
         canary = self._canary_service(world)
         canary_address = None if canary is None else self._probed_address(canary, group)
         if canary is not None and canary_address is not None:

@@ -48,7 +48,7 @@ class DataPathProber:
         self.pace = ProbePace.RESTING
 
     def observed(self) -> Iterator[tuple[str, NodeName, DataPath]]:
-        """Yield the paths that this speaker judges, with scope and node."""
+        """Yield the scope, node and probe state of each node that this speaker is responsible for probing."""
         return ((scope, node, path) for (scope, node), path in self._paths.items() if path.is_observer)
 
     def traced(self) -> list[ProbeGroup]:
@@ -119,7 +119,7 @@ class DataPathProber:
             path.requested(sender, message, group)
 
     def accepts(self, sender: NodeName, message: ProbeFailed, world: World) -> bool:
-        """Return whether another node's verdict about this one holds.
+        """Return whether to accept another node's report that probes through this node fail.
 
         If the sender had no third node as a control, this node sends the same probe through the sender.
         """

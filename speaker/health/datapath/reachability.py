@@ -50,7 +50,7 @@ class Reachability:
 
     @property
     def rounds_left(self) -> int:
-        """How many more witnessed rounds make the node Unreachable."""
+        """How many more rounds the node may stay silent, while a third node answers, before it counts as Unreachable."""
         limit = SILENT_ROUNDS if self._known_to_work else SILENT_ROUNDS_UNPROVEN
         return limit - self._witnessed_rounds
 

@@ -43,7 +43,7 @@ class ProbeGroup:
                 return
 
     def controls(self, suspect: NodeName, service: Service | None = None) -> list[NodeName]:
-        """Return up to two nodes to compare a suspect with."""
+        """Return up to two healthy third nodes, through which the same probe is sent for comparison with a suspect."""
         third_nodes = (node for node in self.peers if node != suspect)
         suitable = (node for node in third_nodes if node not in self.faulty)
         if service is not None:

@@ -44,7 +44,10 @@ class Verdicts:
         """When the first and the last of an unbroken series of reports arrived."""
 
     def failed(self, report: ProbeFailed, now: float, *, accepted: bool) -> bool:
-        """Record a report, which Prober.accepts() has examined; return whether it is a new verdict."""
+        """Record another node's report of failing probes; return whether it raises a new fault.
+
+        DataPathProber.accepts() decides whether it is `accepted`.
+        """
         first_at, last_at = self._heard.get(report.fault, (now, now))
         if now - last_at > REPEAT_S:
             first_at = now

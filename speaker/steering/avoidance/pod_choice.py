@@ -38,7 +38,7 @@ class Listing(NamedTuple):
 
     @property
     def is_pod(self) -> bool:
-        """Whether the endpoint names a Pod."""
+        """Whether the endpoint's targetRef is a Pod."""
         _, name = self.pod
         return bool(name)
 
@@ -86,7 +86,7 @@ class PodChoice:
 
     @property
     def is_full(self) -> bool:
-        """Whether there is no room for another port."""
+        """Whether the limit on redirected ports, PORTS_MAX, is reached."""
         return len(self.redirects.backends) >= PORTS_MAX
 
     def slices_on(self, node: NodeName) -> list[EndpointSlice]:

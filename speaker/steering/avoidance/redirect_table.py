@@ -86,7 +86,7 @@ class RedirectTable:
         self._doubtful = doubtful
 
     def work(self) -> Redirects | None:
-        """Update some of the pending Services. After the last, return all redirects, unless none has changed."""
+        """Recompute one batch of pending Services. After the last batch, return all redirects if any has changed."""
         done = 0
         while self.pending and done < WORK_PER_STEP:
             key = next(iter(self.pending))

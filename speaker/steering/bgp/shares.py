@@ -37,7 +37,7 @@ _ELSEWHERE: Final = "it is on another segment"
 
 
 class Inputs(msgspec.Struct, frozen=True):
-    """All that the shares of a Service depend on."""
+    """The inputs for dividing a Service's connections among the nodes."""
 
     me: NodeName
     cluster: Cluster

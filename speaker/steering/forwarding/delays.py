@@ -1,4 +1,4 @@
-"""Delays a change of shares for the nodes whose rules would not follow it (invariant 1).
+"""Delays the reassignment of connections for nodes that cannot update their forwarding rules yet (invariant 1).
 
 A node is delayed in two cases:
 
@@ -44,7 +44,7 @@ class Delays(msgspec.Struct, frozen=True):
 
 
 def delays_in(world: World, coming_back: Iterable[NodeName]) -> Delays:
-    """Return which other nodes are delayed."""
+    """Return the other nodes whose shares must not change yet, because they are restarting or rejoining."""
     restarting = _restarting(world.cluster, world.me)
     return Delays(restarting.nodes.union(coming_back), restarting.away)
 
@@ -90,5 +90,5 @@ class Comebacks:
         return sorted(self.until)
 
     def wake_times(self) -> Iterable[float]:
-        """Return when take_due() has something to do."""
+        """Return the times at which a delay expires or a report is due."""
         return (min(until, self._tell_at) for until in self.until.values())

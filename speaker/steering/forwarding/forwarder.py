@@ -112,7 +112,10 @@ class Forwarder:
     # Decisions
 
     def depends_on(self, world: World, services: Iterable[ServiceKey], shares: Mapping[IPAddress, Shares]) -> bool:
-        """Return whether the rules may change with these Services, although their decisions stand. Call it before decided()."""
+        """Return whether a change to these Services can affect the rules, although their elections are unchanged.
+
+        Call it before decided().
+        """
         before = self._peers.world
         if world.cluster is not before.cluster or world.links is not before.links or shares is not self.placement.shares:
             return True
@@ -287,7 +290,7 @@ class Forwarder:
         return True
 
     def _drain_old_connections(self, query: RingQuery, now: float) -> None:
-        """Begin to drain the connections from before the start that another speaker expects here.
+        """Start draining this node's connections from before the speaker's start, for the IPs in another speaker's query.
 
         The answer will bring this node the packets of the whole ring. So it first asks who else is in that ring,
         then loads its rules, and only then answers (invariant 1).
@@ -367,7 +370,7 @@ class Forwarder:
         )
 
     def to_count(self) -> dict[IPAddress, BucketSet]:
-        """Return the buckets that drain here, and whose rules are loaded."""
+        """Return the buckets whose connections the loader should count: those that this node drains and has rules for."""
         draining = {ip: rings for ip, rings in self.placement.rings.items() if rings.own_drain is not None}
         return {ip: rings.drained_by(self._me) for ip, rings in draining.items() if self._is_loaded(ip)}
 

@@ -35,12 +35,12 @@ class Holds:
             self._since_failure[address] = set()
 
     def load_by(self, with_inherited_rules: Container[object]) -> float:
-        """Return when loading must begin, so that each held IP has some rules by its deadline."""
+        """Return the latest time to start loading rules, so that each delayed IP has some before it must be announced."""
         deadlines = (until for ip, until in self.until.items() if ip not in with_inherited_rules)
         return min(deadlines, default=math.inf) - LOAD_S
 
     def step(self, ordered: Policies | None, loaded: RulesLoaded, now: float) -> None:
-        """End the holds whose rules are loaded, or whose time is up."""
+        """Release the delayed announcements whose rules are loaded, or whose deadline has passed."""
         ended = [ip for ip, until in self.until.items() if now >= until]
         if ordered is not None:
             ended += [ip for ip in self.until if ordered.get(ip) == loaded.in_effect.get(ip)]
@@ -50,7 +50,7 @@ class Holds:
         self._end(ended)
 
     def end_all(self) -> None:
-        """Stop waiting for rules."""
+        """Release all delayed announcements without waiting for their rules."""
         self._end(list(self.until))
 
     def _end(self, addresses: Iterable[IPAddress]) -> None:

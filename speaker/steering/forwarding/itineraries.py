@@ -160,7 +160,7 @@ class Policy(msgspec.Struct, frozen=True):
 
     @property
     def inside(self) -> BucketSet:
-        """The buckets whose ring this node shares with another. There, the rules must recognise its connections."""
+        """The buckets in which both this node and another may have connections. The rules must recognise the local ones."""
         return BucketSet.union(itinerary.buckets for itinerary in self.all_itineraries if itinerary.in_ring)
 
     @property
@@ -185,7 +185,10 @@ def device(link: Link, links: Iterable[Link]) -> Device:
 
 
 def itineraries(me: NodeName, layout: Layout, on_link: Callable[[NodeName], Hop | None]) -> tuple[Itinerary, ...]:
-    """Return the itineraries on one link. `on_link` returns None for a node that is not on it, which is then left out."""
+    """Return the next hops for each group of an IP's buckets on one link.
+
+    `on_link` returns None for a node that is not on the link, which is then left out.
+    """
     view = _LinkView(me, layout, on_link)
     # Rings that lead the same way share an itinerary, which gets its buckets at the end.
     buckets_by_itinerary: dict[Itinerary, BucketSet] = defaultdict(BucketSet)
@@ -202,14 +205,14 @@ def itineraries(me: NodeName, layout: Layout, on_link: Callable[[NodeName], Hop 
 
 
 class _LinkView(msgspec.Struct, frozen=True):
-    """A layout as this node sees it on one link."""
+    """Computes next hops from an IP's rings, for this node and one link."""
 
     me: NodeName
     layout: Layout
     on_link: Callable[[NodeName], Hop | None]
 
     def itinerary(self, ring: Ring, *, is_joining: bool) -> Itinerary:
-        """Return the itinerary of a ring, without its buckets."""
+        """Return the next hops for the packets of one ring, as an Itinerary without buckets."""
         holder = ring[0]
         if self.me not in ring:
             return Itinerary(NONE, self.on_link(holder))
@@ -225,14 +228,17 @@ class _LinkView(msgspec.Struct, frozen=True):
         return Itinerary(NONE, to_holder, tcp, udp, by_ports)
 
     def is_needed(self, itinerary: Itinerary, ring: Ring) -> bool:
-        """Return whether an itinerary passes packets on, or will do so. Seeding can begin while the holder is joining."""
+        """Return whether an itinerary needs rules, because it forwards packets now or soon will.
+
+        Connections can be copied from conntrack while the holder is still joining.
+        """
         if itinerary.holder or itinerary.tcp.next:
             return True
         holder, *draining = ring
         return self.me in draining and self.on_link(holder) is not None
 
     def _lap(self, nodes: Ring, holder: NodeName, bypassed: frozenset[NodeName]) -> Lap:
-        """Return this node's step in a lap of these nodes.
+        """Return this node's next hop for a packet that visits these nodes in turn.
 
         A draining node with outdated rules comes last (invariant 1). Speakers notice such rules at different times. Each one
         that skips the node therefore sends it the packet later, and relies on no other to do so.

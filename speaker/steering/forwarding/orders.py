@@ -58,7 +58,7 @@ class RulesLost(msgspec.Struct, frozen=True):
 
 
 class Counted(msgspec.Struct, frozen=True):
-    """How many connections each bucket of `to_count` had at the time `began`."""
+    """Loader result: the number of connections in each bucket of `Order.to_count`, as of the time `began`."""
 
     counts: Mapping[IPAddress, Counter[int]]
     began: float

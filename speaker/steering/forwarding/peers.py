@@ -43,7 +43,7 @@ class Peers:
         return not self.has_speaker(node) or self._health(node).restart.loads_rules
 
     def may_answer(self, node: NodeName) -> bool:
-        """Return whether a question to a node is worth waiting for. A speaker that does not steer ignores it."""
+        """Return whether a node's speaker can answer a ring query. One without traffic steering ignores it."""
         health = self.world.cluster.health.get(node)
         if health is not None and health.steers is Steers.NO:
             return False

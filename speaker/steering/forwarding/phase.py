@@ -1,4 +1,4 @@
-"""How far this speaker's forwarding has started.
+"""The start-up phases of connection forwarding, and their transitions.
 
     CHECKING -> PLANNING -> TAKING_OVER -> LOADING -> PROBING -> ACTIVE
 
@@ -45,12 +45,12 @@ class ForwardingPhase(Enum):
 
     @property
     def follows_moves(self) -> bool:
-        """Whether moves and messages change the rings."""
+        """Whether forwarding has started far enough to track IP moves and other speakers' messages."""
         return self.has_plan and self.can_forward
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node may get a share."""
+        """Whether forwarding has started far enough for this node to take a share of an IP's connections."""
         return self in {ForwardingPhase.PROBING, ForwardingPhase.ACTIVE}
 
 

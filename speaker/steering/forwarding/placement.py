@@ -60,15 +60,18 @@ class Placement:
         return address in self.shares and self.shares[address].routed
 
     def is_formerly_routed(self, address: IPAddress) -> bool:
-        """Return whether an IP has neither an owner nor shares."""
+        """Return whether an IP has lost its BGP shares, and has no layer 2 owner either."""
         return address not in self.shares and address not in self.owners.by_ip
 
     def needs_rules(self, address: IPAddress) -> bool:
-        """Return whether an IP has shares or drains."""
+        """Return whether an IP needs forwarding rules: it has direct server return, or a node is draining."""
         return address in self.rings and (address in self.shares or self.rings[address].is_draining)
 
     def all_have_rules(self, address: IPAddress) -> bool:
-        """Return whether even a joining holder has some rules for an IP, and so passes on what it does not serve."""
+        """Return whether every node with a share of an IP already has forwarding rules for it.
+
+        Even a holder that is still joining then passes on what it does not serve.
+        """
         return address in self.shares and address not in self._with_new_shares
 
     def rings_of(self, address: IPAddress) -> Rings | None:
@@ -78,7 +81,7 @@ class Placement:
         return self.rings.get(address)
 
     def _kept_rings(self, address: IPAddress) -> Rings | None:
-        """Return rings_of(), and keep them until prune()."""
+        """Return an IP's rings, and store them if they are new. prune() removes them again."""
         if rings := self.rings_of(address):
             self.rings[address] = rings
         return rings
@@ -126,7 +129,7 @@ class Placement:
             self._moves[address] |= last_holders
 
     def take_moves(self) -> Moves:
-        """Return the moves since the last call."""
+        """Return and clear the pending moves: for each IP, the nodes to query about their connections."""
         moves = self._moves
         self._moves = defaultdict(set)
         return moves
@@ -208,7 +211,10 @@ class Placement:
             rings.add(node, buckets, now)
 
     def reached(self, node: NodeName, now: float) -> None:
-        """Record that a node is found on a link. So far the owner could not pass its share on, and has served that itself."""
+        """Start draining a node's buckets here, because the node has just become reachable on a link.
+
+        Until now the owner could not forward that node's share, and has served it itself.
+        """
         for address in self.shares.keys() & self.rings.keys():
             if self.owners.by_ip.get(address) == self._me:
                 self.add(self._me, address, self.rings[address].buckets_of(node), now)
@@ -236,7 +242,7 @@ class Placement:
     # Nodes that stop draining
 
     def follow_count(self, counted: Counted, handing_over: Container[IPAddress], now: float) -> bool:
-        """Record this node's connections. Return whether it has just become EMPTY for some IP."""
+        """Record this node's connection counts. Return whether it has just finished draining some IP."""
         emptied = False
         for address, counts in counted.counts.items():
             if rings := self.rings.get(address):
@@ -257,7 +263,7 @@ class Placement:
         return with_new_fault
 
     def expire_drains(self, peers: Peers, now: float) -> None:
-        """Take out the draining nodes whose time is up, and keep this one in while outdated rules lead to it."""
+        """Remove the draining nodes that have timed out. This node stays while another's outdated rules forward to it."""
         for address, rings in self.rings.items():
             if not rings.is_draining:
                 continue
@@ -284,7 +290,7 @@ class Placement:
     # Cleaning up
 
     def expire_fresh(self) -> None:
-        """Record that the rules have lost their sets of connections."""
+        """Mark all buckets as needing a new copy from conntrack, because the nftables sets were lost."""
         for rings in self.rings.values():
             rings.expire_fresh()
 

@@ -77,7 +77,7 @@ class Questions:
         self._rejoin_by = None
 
     def answered(self, answer: RingAnswer) -> dict[NodeName, set[IPAddress]]:
-        """Record an answer. If it was awaited, return whom to ask next about which IPs."""
+        """Record a node's answer. If it was awaited, return the further nodes to query, each with the IPs to ask about."""
         if answer.node not in self._open:
             return {}
         self._open[answer.node].unanswered.difference_update(answer.buckets_by_ip)
@@ -107,5 +107,5 @@ class Questions:
         return outbox
 
     def wake_times(self) -> Iterable[float]:
-        """Return when take_due() has something to do."""
+        """Return the times at which a query must be repeated or given up."""
         return (min(question.until, self._repeat_at) for question in self._open.values())

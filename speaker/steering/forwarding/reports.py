@@ -28,7 +28,7 @@ class Reports:
     now: float
 
     def of_round(self, is_loaded: Callable[[IPAddress], bool]) -> Outbox:
-        """Return a poll for each node that drains, and an answer for each node in the rings that drain here."""
+        """Return the periodic messages: a poll to each draining node, and a report to the nodes that forward to this one."""
         to_poll: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
         to_tell: set[NodeName] = set()
         for address, rings in self.placement.rings.items():
@@ -47,7 +47,7 @@ class Reports:
         return RingQuery(self.me, addresses, buckets=as_text(partly))
 
     def answer(self, to: NodeName, asked: Iterable[IPAddress], *, is_question: bool = False) -> RingAnswer:
-        """Return an answer about the IPs that were asked about, and those that drain here."""
+        """Build this node's report of its buckets and connections, for the IPs that were asked about and those that it drains."""
         owners = self.placement.owners.by_ip
         buckets = {ip: ALL if owners.get(ip) == self.me else NONE for ip in asked}
         reported = {ip: rings for ip, rings in self.placement.rings.items() if ip in buckets or self._has_news(rings)}

@@ -56,7 +56,7 @@ class Rings:
 
     @property
     def guesses(self) -> list[NodeName]:
-        """The other nodes that are only guessed to drain."""
+        """The other nodes that are presumed to have old connections, but have not confirmed it."""
         return [node for node, drain in self.drains.items() if drain.is_guess]
 
     @property
@@ -149,7 +149,7 @@ class Rings:
         return last_holders
 
     def rehash(self, *, by_client: bool, now: float) -> None:
-        """Follow a change of how buckets are computed. Each node's connections may then be in any bucket."""
+        """Switch between hashing by client IP and by port. Each node's connections may then be in any bucket."""
         if by_client == self.by_client:
             return
         self.by_client = by_client
@@ -187,7 +187,7 @@ class Rings:
             self.remove(node, ALL, now)
 
     def answered(self, node: NodeName, buckets: BucketSet, connections: int | None, now: float) -> None:
-        """Record that a node is in the rings of exactly these buckets."""
+        """Apply a node's answer: it is in the rings of exactly these buckets, and has this many connections."""
         self.remove(node, ALL - buckets, now)
         self.add_known(node, buckets, now)
         if drain := self.drains.get(node):
@@ -200,7 +200,7 @@ class Rings:
         self._polled[node] = (buckets, now + ROUND_S)
 
     def counted(self, counts: Counter[int], began: float, now: float, *, still_announces: bool) -> bool:
-        """Record a count of this node's connections. Return whether it has just become EMPTY."""
+        """Record this node's connection counts. Return whether it has just finished draining."""
         own = self.own_drain
         if own is None:
             return False

@@ -1,4 +1,7 @@
-"""Compares the sets of the forwarding table with conntrack. Flows pass through in batches, so memory does not grow with them."""
+"""Synchronises the nftables sets of known connections with conntrack.
+
+Flows pass through in batches, so memory does not grow with them.
+"""
 
 from __future__ import annotations
 

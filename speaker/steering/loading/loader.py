@@ -39,7 +39,7 @@ Watched: TypeAlias = AbstractSet[tuple[Device, IPAddress]]
 
 
 class _Content(NamedTuple):
-    """What a table was rendered from."""
+    """The inputs from which the forwarding table was rendered, kept to skip identical updates."""
 
     policies: Policies
     recorded: Policies

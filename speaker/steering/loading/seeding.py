@@ -1,4 +1,4 @@
-"""Follows in which buckets the rules recognise this node's connections, and so which itineraries may be loaded. Pure.
+"""Tracks which connections have been copied from conntrack into nftables, and so which rules are safe to load. Pure.
 
 A bucket whose ring this node enters goes through three states:
 
@@ -23,7 +23,7 @@ from speaker.steering.forwarding.itineraries import Itinerary, Policies, Policy
 
 @dataclass(slots=True)
 class _Buckets:
-    """The buckets of one IP whose ring this node is in."""
+    """The progress of copying one IP's connections from conntrack, by bucket."""
 
     by_client: bool
     inside: BucketSet
@@ -53,7 +53,10 @@ class Seeding:
         return kept | needed
 
     def loadable(self, ordered: Policies, in_effect: Policies, fresh: Mapping[IPAddress, BucketSet]) -> Policies:
-        """Return as much of the ordered policies as is safe now. The `fresh` buckets have no older connections."""
+        """Return the part of the requested policies that can be loaded without resetting connections not yet in the sets.
+
+        The `fresh` buckets have no older connections.
+        """
         loadable = dict(ordered)
         for ip, policy in ordered.items():
             buckets = self._under(ip, policy)

@@ -116,7 +116,7 @@ class SteeringPath:
             self._begin_test()
 
     def set_arp_flux(self, now: float, *, possible: bool) -> None:
-        """Tell all peers if it changes whether another interface may answer ARP for this one."""
+        """Record whether another interface may answer ARP for this one, and tell all peers of a change."""
         if possible != self._arp_flux:
             self._arp_flux = possible
             self._discover(now)
@@ -126,12 +126,12 @@ class SteeringPath:
         self.due_at = now
 
     def hurry(self) -> None:
-        """Make the next attempt soon if no peer has answered so far, because now one might."""
+        """Bring the next test frame forward while no peer has answered, because one may have become available."""
         if self._testing:
             self.due_at = min(self.due_at, self._sent_at + SLOW_S)
 
     def doubt(self, now: float) -> None:
-        """Make the next attempt at once."""
+        """Retest the link at once, because it may have failed."""
         self.due_at = min(self.due_at, now)
 
     def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool, heard_at: float = -inf) -> Frame:

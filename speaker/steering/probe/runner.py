@@ -280,5 +280,5 @@ class Probes:
 
 
 def _observable_state(path: SteeringPath, peer: int) -> tuple[object, ...]:
-    """Return what a peer's frame can change that run() must act on."""
+    """Return the parts of a link's state that a received frame can change, to detect whether run() must wake up."""
     return path.verdict, path.silent, path.due_at, path.macs.get(peer), path.exact_macs.get(peer)

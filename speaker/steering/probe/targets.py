@@ -23,7 +23,7 @@ Key: TypeAlias = tuple[InterfaceName, int]
 
 @dataclass
 class Target:
-    """A link on which this node would announce these `ranges` of one family, as would the other `nodes`.
+    """A link to probe: this node and the other `nodes` would announce these pool `ranges` of one IP family on it.
 
     `named` says that an L2Advertisement lists it.
     """

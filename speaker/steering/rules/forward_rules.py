@@ -65,7 +65,7 @@ _CLOSING: Final = frozenset({"FIN_WAIT", "CLOSE_WAIT", "LAST_ACK"})
 
 
 class _Entry(msgspec.Struct, frozen=True):
-    """What a base chain does with a device's frames for some IPs of one version."""
+    """One entry of an nftables base chain: the action for a device's frames to some IPs of one version."""
 
     device: Device
     addresses: list[IPAddress]
@@ -86,7 +86,10 @@ def render(
     recorded: Policies | None = None,
     watched: Collection[tuple[Device, IPAddress]] = (),
 ) -> Ruleset:
-    """Return all rules. They also note the connections to the `recorded` IPs, and count the packets for the `watched` ones."""
+    """Render the nftables forwarding table.
+
+    It also records the connections to the `recorded` IPs, and counts the packets for the `watched` ones.
+    """
     table = _TableBuilder()
     for device in sorted({device for device, _ in watched}, key=lambda device: device.name):
         for version in sorted({address.version for _, address in watched}):
@@ -99,7 +102,7 @@ def render(
 
 
 def render_beside_inherited(recorded: Policies) -> Ruleset:
-    """Return rules that only note connections, to be added to a previous speaker's.
+    """Render rules that only record connections, to be added to a previous speaker's table.
 
     They replace none of its chains: its itineraries may cover further IPs, and would pass on every connection that is not noted.
     """
@@ -165,14 +168,14 @@ class _TableBuilder:
         return Ruleset(self._chains | base_chains, self._hooks, self._sets, maps, self._maps, constant=maps.keys())
 
     def hook(self, stage: str, device: Device, addresses: list[IPAddress], action: str) -> None:
-        """Apply an action to the frames for these IPs."""
+        """Add an ingress hook on each port of a device, which applies an action to the frames for these IPs."""
         for index, port in device.ports if addresses else ():
             name = f"{stage}-at-{index}-{port.replace('@', '_')}"  # A chain cannot follow its interface to a new name.
             self._hooks[name] = f'type filter hook ingress device "{port}" priority {-10 if stage == "pass" else -9}'
             self._entries[name].append(_Entry(device, addresses, action))
 
     def _chain(self, stem: str, rules: Iterable[str], verdict: str = "goto") -> str:
-        """Return a verdict that continues with these rules."""
+        """Create or reuse a chain with these rules, and return the nftables verdict that enters it."""
         key = (stem, *rules)
         if key not in self._names:
             name = f"{stem}-{self._chains_by_stem[stem]}"
@@ -182,7 +185,7 @@ class _TableBuilder:
         return f"{verdict} {self._names[key]}"
 
     def record(self, stem: str, policies: Policies) -> None:
-        """Note the connections to these IPs, in chains whose names begin with `stem`."""
+        """Add rules that record the connections to these IPs, in chains whose names begin with `stem`."""
         for group, members in _groups(policies).items():
             addresses = [ip for some in members.values() for ip in some]
             self.hook(stem, group.device, addresses, self._record(stem, group))
@@ -244,7 +247,10 @@ class _TableBuilder:
         return f"meta priority map @{name}"
 
     def _by_bucket(self, byte: str, find: str, verdicts: Mapping[Itinerary, str]) -> list[str]:
-        """Return rules that end with the verdict for the bucket's itinerary. The hash only widens the byte to the variable's 32 bits."""
+        """Return nftables rules that compute a packet's bucket, and dispatch to the chain of that bucket's next hops.
+
+        The hash only widens the byte to the variable's 32 bits.
+        """
         rules = [f"meta priority {_number(itinerary)} meta priority set 0 {verdict}" for itinerary, verdict in verdicts.items()]
         return [
             f"meta priority set jhash {byte} mod {MODULUS} seed 1 {find}",
@@ -363,7 +369,7 @@ def _keep_known(family: FamilySyntax, protocol: str, *, quoted: bool) -> list[st
 
 
 def _datagram(family: FamilySyntax, to: Hop, ttl: int) -> str:
-    """Return the key under which the set `fragments` notes that a datagram's first fragment went this way."""
+    """Return the nftables expression for a key in the set `fragments`, which maps a datagram to its next hop."""
     key = f"{family.ip} saddr . {family.fragment_id} . {family.ttl}"
     number = int.from_bytes(to) if isinstance(to, bytes) else int(to)
     return f"jhash {key} mod {MODULUS} seed {(number << 8 | ttl) % MODULUS}"

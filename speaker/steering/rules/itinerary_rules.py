@@ -131,7 +131,7 @@ def _too_early(lap: Lap, hops: int) -> range:
 
 
 def _is_last_due(lap: Lap, hops_done: int) -> bool:
-    """Return whether a packet has seen all nodes but the one with outdated rules."""
+    """Return whether a packet has visited all nodes of its ring except the one with outdated rules, which comes last."""
     hops_to_see_others = lap.size - 2  # Without the holder, where the lap begins, and without that node.
     if lap.outdated_is_next:  # Nodes that take it for running rely on this one to reach it, in any lap.
         return hops_done >= hops_to_see_others
