@@ -75,8 +75,14 @@ cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed
 		$(if $(NODES),--nodes=$(NODES)) $(if $(STACKED),--stacked)
 
 deploy: set-up-python  ## install or upgrade in the current kubectl context; REGISTRY=… or NODES="HOST …", POOL=FIRST-LAST, INGRESS=1
-	@$(PYTHON) -m tools.deploy --registry='$(REGISTRY)' --nodes='$(NODES)' --pool='$(POOL)' --ingress='$(INGRESS)' \
-		--values='$(VALUES)' --context='$(CONTEXT)' --skip-nodes='$(SKIP_NODES)' --subnet='$(SUBNET)' --builder='$(BUILDER)'
+	@exec $(PYTHON) -m tools.deploy --registry="$$REGISTRY" --nodes="$$NODES" --pool="$$POOL" --ingress="$$INGRESS" \
+		--values="$$VALUES" --context="$$CONTEXT" --skip-nodes="$$SKIP_NODES" --subnet="$$SUBNET" --builder="$$BUILDER" \
+		--dry-run="$$DRY_RUN" --verbose="$$VERBOSE" --overwrite="$$OVERWRITE" --skip-services="$$SKIP_SERVICES" \
+		--make-variables='$(strip $(TYPED_VARIABLES))' --make-goals='$(MAKECMDGOALS)'
+# Through the environment, a value may have quotes and line breaks.
+export REGISTRY NODES POOL INGRESS VALUES CONTEXT SKIP_NODES SUBNET BUILDER DRY_RUN VERBOSE OVERWRITE SKIP_SERVICES
+# A sub-make cannot tell its own command line from that of its parent.
+TYPED_VARIABLES = $(if $(filter 0,$(MAKELEVEL)),$(foreach name,$(.VARIABLES),$(if $(filter command,$(origin $(name))),$(name))))
 
 down: set-up-python  ## remove the lab or the cluster
 	@$(PYTHON) -m lab down

@@ -50,6 +50,7 @@ controller:
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  imageNodes: []
   priorityClassName: system-cluster-critical
   runtimeClassName: ''
   podAnnotations: {}

@@ -93,6 +93,8 @@ controller:
   tolerations: []
   # -- Pod affinity.
   affinity: {}
+  # -- The nodes that have an image named `localhost/…`, which cannot be pulled. The controller runs only there. `make deploy` sets this.
+  imageNodes: []
   # -- PriorityClass of the Pods.
   priorityClassName: system-cluster-critical
   # -- RuntimeClass of the Pods.

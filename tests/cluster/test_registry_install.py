@@ -121,10 +121,10 @@ def test_make_deploy_installs_and_upgrades_with_a_node_off(empty_cluster: Cluste
     assert_service_answers(cluster, image)
     wait_for(lambda: nodes_with_ready_speaker("--fast-failover") == {"n1", "n2"}, "the live speakers")
 
-    values.write_text("speaker: {logLevel: debug}")
-    printed = user.shell(f"! {deploy} {without_n3} 2>&1")
+    values.write_text(values.read_text() + "speaker: {logLevel: debug}")
+    printed = user.shell(f"! {deploy} {without_n3} VERBOSE=1 2>&1")
     assert f"Delivering {image}" in printed
-    (finish_rollout,) = re.findall(r"(?m)^Fix: .*`(kubectl patch daemonset.*)`", printed)
+    (finish_rollout,) = re.findall(r"(?m)^Fix: .*`(kubectl .*?patch daemonset.*)`", printed)
     user.shell(finish_rollout)
     wait_for(lambda: nodes_with_ready_speaker("--fast-failover", "--log-level=debug") == {"n1", "n2"}, "the new speakers")
     assert cluster.get("daemonset/speaker", "-n", NAMESPACE)["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == 1

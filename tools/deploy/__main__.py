@@ -1,11 +1,11 @@
-"""`python -m tools.deploy`, in the clone. Exit status: 0 deployed, 1 a step failed, 2 a check failed and nothing was changed."""
+"""`python -m tools.deploy`, in the clone. Exit status: 0 deployed or a dry run, 1 a step failed, 2 a check failed and nothing was changed."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
 
-from tools.deploy import changes, options, plan
+from tools.deploy import changes, options, plan, shell
 from tools.deploy.shell import DeployError
 
 INTERRUPTED = 130
@@ -15,20 +15,26 @@ def main(arguments: Sequence[str]) -> int:
     """Deploy; return the exit status."""
     try:
         asked = options.parse(arguments)
+        shell.verbose = asked.verbose
         checked = plan.make(asked)
     except DeployError as error:
         _report(error, "Nothing was changed.")
         return 2
+    if asked.dry_run:
+        shell.step("Dry run: nothing was changed")
+        return 0
     try:
-        changes.carry_out(checked, asked)
+        with checked.cluster.advising():
+            changes.carry_out(checked, asked)
     except DeployError as error:
-        _report(error, "Then run the same command again.")
+        _report(error, "Once the cause is gone, run the same command again.")
         return 1
     return 0
 
 
 def _report(error: DeployError, outcome: str) -> None:
-    print(f"\ndeploy: {error.cause}\nFix: {error.remedy}\n{outcome}", file=sys.stderr)
+    command = f"$ {shell.typed(error.command)}\n" if error.command else ""
+    print(shell.printable(f"\n{command}deploy: {error.cause}\nFix: {error.remedy}\n{outcome}"), file=sys.stderr)
 
 
 if __name__ == "__main__":

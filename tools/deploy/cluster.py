@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import re
+import shlex
 import shutil
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from lbctl.output import advice
 from tools.deploy import shell
 from tools.deploy.shell import DeployError
 
 CLIENTS: Final = ("kubectl", "helm")
 CONNECT_TIMEOUT_S: Final = 15
 LBCTL: Final = Path(shell.PYTHON).with_name("lbctl")
+USERS_PATH: Final = os.environ.get("PATH")
+"""Before downloads are added to it."""
+QUALIFIED_PROGRAM: Final = re.compile(r"\b(kubectl|helm|lbctl)(?= '?--(kube-)?context=)")
 
 Document = dict[str, Any]
 
@@ -37,6 +45,31 @@ class Cluster:
         """Return a command line of lbctl."""
         return [LBCTL, *arguments, "--context", self.context]
 
+    def advice(self, text: str) -> str:
+        """Return a text whose commands, which stand between backticks, run in the user's shell and reach this cluster.
+
+        KUBECONFIG may have been set for this run alone, and the contexts of two files may have the same name.
+        """
+        flags = {"--context": self.context}
+        variable = ""
+        kubeconfig = os.environ.get("KUBECONFIG", "")
+        if os.pathsep in kubeconfig:  # The flag takes only one file.
+            variable = f"KUBECONFIG={shlex.quote(kubeconfig)} "
+        elif kubeconfig:
+            flags["--kubeconfig"] = kubeconfig
+        with advice.for_cluster(flags):
+            qualified = advice.qualified(text)
+        return QUALIFIED_PROGRAM.sub(lambda program: variable + _as_typed(program[0]), qualified)
+
+    @contextlib.contextmanager
+    def advising(self) -> Iterator[None]:
+        """Make the remedy of any DeployError pasteable."""
+        try:
+            yield
+        except DeployError as error:
+            error.remedy = self.advice(error.remedy)
+            raise
+
     def identity(self) -> str:
         """Return the UID of kube-system. Contexts do not tell clusters apart: those of k3s are all named default."""
         (namespace,) = self.items("namespaces", "--field-selector=metadata.name=kube-system")
@@ -54,7 +87,24 @@ class Cluster:
         raise DeployError(
             f"cannot list {kinds} in context {self.context}: {shell.complaint(result)}",
             "Check that the API server runs, and that the context is that of a cluster administrator.",
+            result.args,
         )
+
+
+def _as_typed(program: str) -> str:
+    """Return a program's name, or its path if the user's shell would not find it."""
+    if shutil.which(program, path=USERS_PATH):
+        return program
+    return shlex.quote(str(LBCTL) if program == "lbctl" else shutil.which(program) or program)
+
+
+def last_applied(document: Document) -> Document:
+    """Return an object as `kubectl apply` last got it; empty if it was made in another way."""
+    annotations = document["metadata"].get("annotations") or {}
+    applied: Document = json.loads(annotations.get("kubectl.kubernetes.io/last-applied-configuration") or "{}")
+    if applied.get("metadata", {}).get("annotations") == {}:  # kubectl has added that.
+        del applied["metadata"]["annotations"]
+    return applied
 
 
 def provide_clients() -> None:
@@ -63,11 +113,11 @@ def provide_clients() -> None:
     if not missing:
         return
     names = " and ".join(missing)
-    shell.say(f"Not installed: {names}. Using a download from conda-forge.")
+    shell.step(f"Getting {names} from conda-forge")
     download = [shell.PYTHON, "-m", "lab.cluster.binaries", *missing]
     printed = shell.output(download, f"cannot get {names}", f"Install {names}.", timeout_s=shell.CHANGE_TIMEOUT_S, shown=False)
     folder = printed.splitlines()[-1]
-    shell.say(f"$ export PATH=$PATH:{folder}")
+    shell.detail(f"$ export PATH=$PATH:{folder}")
     os.environ["PATH"] += f"{os.pathsep}{folder}"
 
 
@@ -90,7 +140,7 @@ def connect(wanted: str) -> Cluster:
     server = servers.get(contexts[name].get("cluster"))
     if not server:
         raise DeployError(f"context {name} names no API server", f"Correct the kubeconfig, or {choose}")
-    shell.say(f"Context {name}, API server {server}")
+    shell.step(f"Checking context {name}, API server {server}")
     cluster = Cluster(name)
     shell.output(
         cluster.kubectl("get", "--raw", "/api", f"--request-timeout={CONNECT_TIMEOUT_S}s"),

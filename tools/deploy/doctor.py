@@ -18,16 +18,18 @@ def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Se
     command = cluster.lbctl("doctor", "--pre", *planned, "--metallb-namespace", namespace, "-o", "json")
     result = shell.attempt(command, timeout_s=shell.CHANGE_TIMEOUT_S)
     if result.returncode not in {EXIT_OK, EXIT_PROBLEM} or not result.stdout:
-        raise DeployError(f"lbctl cannot check the cluster: {shell.complaint(result)}", "Use an administrator's context.")
+        raise DeployError(
+            f"lbctl cannot check the cluster: {shell.complaint(result)}", "Use an administrator's context.", command
+        )
     solved = solved_codes(settings)
     problems = []
     for outcome in json.loads(result.stdout):
-        shell.say(f"  {outcome['status']:7}  {outcome['headline']}")
+        shell.detail(f"  {outcome['status']:7}  {outcome['headline']}")
         for warning in outcome["warnings"]:
-            shell.say(f"{'':11}{warning['code']}: {warning['finding']}. {warning['remedy']}")
+            shell.note(cluster.advice(f"WARNING: {warning['code']}: {warning['finding']}. {warning['remedy']}"))
         for finding in outcome["findings"]:
             if finding["code"] in solved:
-                shell.say(f"{'':11}{finding['code']}: {finding['finding']}. Your values allow for that.")
+                shell.detail(f"{'':11}{finding['code']}: {finding['finding']}. Your values allow for that.")
             else:
                 problems.append(finding)
     if problems:

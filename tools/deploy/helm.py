@@ -2,63 +2,88 @@
 
 from __future__ import annotations
 
+import copy
 import json
-from pathlib import Path
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from config import yaml_text
 from lbctl.migrate import installed
-from tools.deploy import shell
-from tools.deploy.cluster import Cluster
+from tools.deploy import merge, shell, values
+from tools.deploy.cluster import Cluster, Document
 from tools.deploy.installation import Release
 from tools.deploy.shell import DeployError
 
 CHART: Final = "charts/metallb-py"
 NAMESPACE_FILE: Final = "manifests/base/00-namespace.yaml"
-KEEP_VALUES: Final = "--reset-then-reuse-values"
-"""Unlike --reuse-values, it takes the defaults from the new chart."""
 TRIAL_TAG: Final = "dry-run"
 
 
-def _command(cluster: Cluster, release: Release, values: Path, repository: str, tag: str, *flags: str) -> shell.Command:
-    keep = (KEEP_VALUES,) if release.exists else ()
-    image = f"image.repository={repository},image.tag={tag}"
+@dataclass(frozen=True, slots=True)
+class Rehearsal:
+    """What the chart makes of the values. `pods` has the Pod spec of each enabled component."""
+
+    pods: Mapping[str, Document]
+    ignored: Sequence[str]
+    warnings: Sequence[str]
+
+
+def with_image(users_values: Document, repository: str, tag: str, image_nodes: Sequence[str] = ()) -> Document:
+    """Return all values of the release. `image_nodes` are the nodes that have an image which cannot be pulled."""
+    complete = copy.deepcopy(users_values)
+    merge.put(complete, ("image", "repository"), repository)
+    merge.put(complete, ("image", "tag"), tag)
+    if image_nodes:
+        merge.put(complete, ("controller", "imageNodes"), sorted(image_nodes))
+    return complete
+
+
+def _command(cluster: Cluster, release: Release, all_values: Document, *flags: str) -> shell.Command:
+    file = values.write_json("values", all_values)
     return cluster.helm(
-        "upgrade", "--install", release.name, CHART, "-n", release.namespace, *keep, "-f", values, "--set", image, *flags
+        "upgrade", "--install", release.name, CHART, "-n", release.namespace, "--reset-values", "-f", file, *flags
     )
 
 
-def rehearse(cluster: Cluster, release: Release, values: Path, repository: str) -> None:
-    """Let the chart and Helm reject what they would, before anything is built or changed."""
-    command = _command(cluster, release, values, repository, TRIAL_TAG, "--dry-run=server", "-o", "json")
+def rehearse(cluster: Cluster, release: Release, users_values: Document, repository: str, remedy: str) -> Rehearsal:
+    """Let the chart and Helm reject what they would, before anything is built or changed. `remedy` is for bad values."""
+    command = _command(cluster, release, with_image(users_values, repository, TRIAL_TAG), "--dry-run=server", "-o", "json")
     result = shell.attempt(command, timeout_s=shell.CHANGE_TIMEOUT_S)
     if result.returncode:
         message = shell.complaint(result)
         if "unknown flag" in message or "invalid argument" in message:
-            raise DeployError(f"this Helm is too old: {message}", "Install Helm 3.14 or newer.")
-        remedy = f"Correct {values}."
-        if values.is_relative_to(shell.WORK):
-            remedy = f"Run `cp {values} .`, and correct that copy."
+            raise DeployError(f"this Helm is too old: {message}", "Install Helm 3.14 or newer.", command)
         if "invalid ownership metadata" in message:
             remedy = "Delete that object if it is a leftover, or let Helm adopt it: docs/how-to/install.md#the-helm-chart."
-        raise DeployError(f"Helm rejects the release: {message}", remedy)
-    manifest = json.loads(result.stdout)["manifest"]
-    documents = [document for document in yaml_text.load_all(manifest) if document]
-    for component in installed.components(documents):
-        if component.image != f"{repository}:{TRIAL_TAG}":
-            raise DeployError(
-                f"the value {component.name}.image overrides the image, so the {component.name} would not run this build",
-                f"Set `{component.name}.image` to null in your values.",
-            )
+        raise DeployError(f"Helm rejects the release: {message}", remedy, command)
+    rendered = json.loads(result.stdout)
+    pods = {}
+    for document in filter(None, yaml_text.load_all(rendered["manifest"])):
+        for component in installed.components([document]):
+            if component.image != f"{repository}:{TRIAL_TAG}":
+                raise DeployError(
+                    f"the value {component.name}.image overrides the image, so the {component.name} would not run this build",
+                    f"Set `{component.name}.image` to null in your values.",
+                )
+            pods[component.name] = document["spec"]["template"]["spec"]
+    notes, _, ignored = rendered["info"]["notes"].partition("These values have no effect")
+    return Rehearsal(pods, re.findall(r"(?m)^  (.+)", ignored), re.findall(r"(?m)^(?:WARNING: |  - ).*", notes))
 
 
-def upgrade(cluster: Cluster, release: Release, values: Path, repository: str, tag: str) -> None:
+def create_namespace(cluster: Cluster) -> None:
+    """Create the namespace of a new release. One that exists gets the labels for Pod Security, and keeps its others."""
+    command = cluster.kubectl(
+        "apply", "--server-side", "--field-manager=make-deploy", "--force-conflicts", "-f", NAMESPACE_FILE
+    )
+    shell.run(command, "cannot create the namespace", "Use an administrator's context.")
+
+
+def upgrade(cluster: Cluster, release: Release, all_values: Document) -> None:
     """Run Helm. It does not wait, because Helm's own wait fails while a node is down."""
-    if not release.exists:
-        command = cluster.kubectl("apply", "-f", NAMESPACE_FILE)
-        shell.run(command, "cannot create the namespace", "Use an administrator's context.")
-    shell.run(
-        _command(cluster, release, values, repository, tag),
+    shell.run_to_the_end(
+        _command(cluster, release, all_values),
         "Helm failed",
         "Correct what it names. Do not uninstall the release: the next run upgrades it.",
     )

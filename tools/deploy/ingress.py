@@ -1,12 +1,17 @@
-"""Installs the bundled ingress-nginx."""
+"""Installs the bundled ingress-nginx, and upgrades it unless that would undo a change of its user."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+import hashlib
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final
 
-from tools.deploy import shell
-from tools.deploy.cluster import Cluster, Document
+from config import yaml_text
+from tools.deploy import shell, values
+from tools.deploy.cluster import Cluster, Document, last_applied
 from tools.deploy.shell import DeployError
 
 BUNDLE: Final = "manifests/ingress-nginx"
@@ -17,6 +22,36 @@ IMAGE: Final = "nginx-ingress-controller"
 PULL_REMEDY: Final = f"The nodes must reach the registry that {BUNDLE}/20-controller.yaml names. Or name a mirror there."
 CLASS_LABELS: Final = {"app.kubernetes.io/name": "ingress-nginx"}
 """Those of the bundle's IngressClass. Other installations have more."""
+RELEASED: Final = frozenset({"a757d481c09c3979"})
+"""The digest of each bundle since 0.10.0. A test requires that of the current one."""
+MERGED_LISTS: Final = frozenset({"containers", "env", "ports"})
+"""`kubectl apply` keeps what others add to these. It replaces the bundle's other lists."""
+
+
+class State(Enum):
+    """What the cluster has of the bundle. The value says what happens to it."""
+
+    MISSING = f"will be installed. It is retired upstream; {BUNDLE}/README.md has the risks"
+    OUTDATED = "will be upgraded"
+    CURRENT = "is up to date"
+    CUSTOMIZED = f"is customized, and stays as it is. `kubectl diff -k {BUNDLE}` compares it with the bundle"
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The bundle beside the cluster. `differing` are the objects that applying it would change."""
+
+    state: State
+    differing: Sequence[Document]
+    digest: str
+
+    @property
+    def summary(self) -> str:
+        """What a deployment will do."""
+        sentence = f"ingress-nginx {self.state.value}"
+        if self.state in {State.OUTDATED, State.CUSTOMIZED}:
+            return f"{sentence}: {', '.join(map(name_of, self.differing))}"
+        return sentence
 
 
 def require_no_other(classes_and_services: Iterable[Document]) -> None:
@@ -34,9 +69,77 @@ def require_no_other(classes_and_services: Iterable[Document]) -> None:
             )
 
 
-def apply(cluster: Cluster) -> None:
-    """Apply the bundle."""
-    shell.say(f"ingress-nginx is retired upstream; {BUNDLE}/README.md has the risks.")
-    shell.run(
-        cluster.kubectl("apply", "-k", BUNDLE), "ingress-nginx was rejected", "Correct what kubectl names, or omit INGRESS."
+def inspect(cluster: Cluster, last_digest: str) -> Comparison:
+    """Compare the cluster with the bundle. `last_digest` is that of the bundle which this clone has last applied."""
+    classes_and_services = cluster.items("ingressclasses,services", "-n", NAMESPACE)
+    require_no_other(classes_and_services)
+    bundle = shell.output(["kubectl", "kustomize", BUNDLE], f"cannot read {BUNDLE}", "Undo your changes there.")
+    command = cluster.kubectl("get", "-k", BUNDLE, "--ignore-not-found", "-o", "json")
+    printed = shell.output(command, "cannot read ingress-nginx", "Use an administrator's context.")
+    listing = json.loads(printed) if printed else {"items": []}
+    live = listing.get("items", [listing])  # A single object comes without a list.
+    comparison = compare(list(yaml_text.load_all(bundle)), live, last_digest)
+    if comparison.state is State.CUSTOMIZED and f"Service/{NAME}" not in map(name_of, live):
+        raise DeployError(
+            "ingress-nginx is not installed, but the bundle would overwrite some of your objects",
+            f"See `kubectl diff -k {BUNDLE}`. Apply the bundle yourself, or omit INGRESS.",
+        )
+    return comparison
+
+
+def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: str) -> Comparison:
+    """Tell an older bundle from a customized one. An overlay shows in what was last applied, and a patch in the object."""
+    existing = {name_of(document): document for document in live}
+    missing = []
+    applied_otherwise = []
+    patched = []
+    for wanted in bundle:
+        current = existing.get(name_of(wanted))
+        if current is None:
+            missing.append(wanted)
+        elif wanted["kind"] == "Namespace":
+            continue
+        elif not _contains(current, last_applied(current)):
+            patched.append(wanted)
+        elif last_applied(current) != wanted:
+            applied_otherwise.append(wanted)
+    is_a_bundle = digest(map(last_applied, live)) in {*RELEASED, last_digest}
+    if patched or (applied_otherwise and not is_a_bundle):
+        state = State.CUSTOMIZED
+    elif applied_otherwise:
+        state = State.OUTDATED
+    elif missing:
+        state = State.MISSING
+    else:
+        state = State.CURRENT
+    return Comparison(state, [*missing, *applied_otherwise, *patched], digest(bundle))
+
+
+def name_of(document: Document) -> str:
+    """Return Kind/name."""
+    return f"{document['kind']}/{document['metadata']['name']}"
+
+
+def digest(documents: Iterable[Document]) -> str:
+    """Return what identifies a bundle. Its namespace does not count, since users create that for their Secrets."""
+    counted = [document for document in documents if document and document.get("kind") != "Namespace"]
+    texts = sorted(json.dumps(document, sort_keys=True) for document in counted)
+    return hashlib.sha256("".join(texts).encode()).hexdigest()[:16]
+
+
+def _contains(live: Any, applied: Any, field: str = "") -> bool:
+    """Return whether an object still has all that was applied to it."""
+    if isinstance(applied, dict):
+        return all(_contains((live or {}).get(name), value, name) for name, value in applied.items())
+    if field in MERGED_LISTS:
+        by_name = {entry.get("name"): entry for entry in live or ()}
+        return all(_contains(by_name.get(entry.get("name")), entry) for entry in applied)
+    return bool(live == applied)
+
+
+def apply(cluster: Cluster, documents: Iterable[Document]) -> None:
+    """Apply objects of the bundle. Half an upgrade would look like a customization, so Ctrl-C waits."""
+    file = values.write_json("ingress-nginx", {"apiVersion": "v1", "kind": "List", "items": list(documents)})
+    shell.run_to_the_end(
+        cluster.kubectl("apply", "-f", file), "ingress-nginx was rejected", "Correct what kubectl names, or omit INGRESS."
     )

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Any, Final
 
 from lbctl.migrate import installed
 from lbctl.options import DEFAULT_NAMESPACE
 from tools.deploy import shell
 from tools.deploy.cluster import Cluster, Document
+from tools.deploy.history import Revision
 from tools.deploy.shell import DeployError
 
 DEFAULT_NAME: Final = "metallb"
@@ -27,21 +30,77 @@ class Release:
     namespace: str = DEFAULT_NAMESPACE
     exists: bool = False
     values: Document = field(default_factory=dict)
+    version: str = ""
+    revision: int = 0
+
+    @property
+    def tag(self) -> str:
+        """The tag of its image; empty if it does not exist."""
+        image = self.values.get("image") or {}
+        return str(image.get("tag") or f"v{self.version}") if self.exists else ""
 
 
 def find(cluster: Cluster) -> Release:
     """Return the release of metallb-py, or the one to create."""
     release = owner(cluster.items("daemonsets,deployments", "--all-namespaces"))
-    in_namespace = ("-n", release.namespace)
-    failure = f"cannot read the Helm release {release.name}"
-    remedy = "Check that the context may read Secrets."
-    listing = cluster.helm("list", *in_namespace, "--deployed", "--failed", "--pending", "--uninstalling", "-o", "json")
-    by_name = {entry["name"]: entry for entry in json.loads(shell.output(listing, failure, remedy))}
-    if release.name not in by_name:
+    entry = _listed(cluster, release)
+    if entry is None:
         return release
-    require_upgradable(by_name[release.name])
-    values = shell.output(cluster.helm("get", "values", release.name, *in_namespace, "-o", "json"), failure, remedy)
-    return Release(release.name, release.namespace, exists=True, values=json.loads(values) or {})
+    require_upgradable(entry)
+    revision = int(entry["revision"])
+    version = entry["chart"].removeprefix(f"{CHART_NAME}-")
+    return replace(release, exists=True, values=_values(cluster, release, revision), version=version, revision=revision)
+
+
+def newest_revision(cluster: Cluster, release: Release) -> int:
+    """Return the revision that the release has now; 0 if it does not exist."""
+    entry = _listed(cluster, release)
+    return int(entry["revision"]) if entry else 0
+
+
+def deployed_revision(cluster: Cluster, release: Release) -> int:
+    """Return the last revision that Helm has applied in full; 0 if there is none."""
+    entries = _ask(cluster, release, "history", release.name)
+    return max((int(entry["revision"]) for entry in entries if entry["status"] == "deployed"), default=0)
+
+
+def earlier_revisions(cluster: Cluster, release: Release) -> list[Revision]:
+    """Return the revisions before the current one, as far as Helm keeps them by default."""
+    revisions = []
+    for entry in _ask(cluster, release, "history", release.name, "--max=10")[:-1]:
+        made_at = datetime.fromisoformat(entry["updated"]).timestamp()
+        revisions.append(Revision(made_at, _values(cluster, release, entry["revision"])))
+    return revisions
+
+
+def _listed(cluster: Cluster, release: Release) -> Document | None:
+    entries = _ask(cluster, release, "list", "--deployed", "--failed", "--pending", "--uninstalling")
+    return next((entry for entry in entries if entry["name"] == release.name), None)
+
+
+def _values(cluster: Cluster, release: Release, revision: int) -> Document:
+    return _ask(cluster, release, "get", "values", release.name, f"--revision={revision}") or {}
+
+
+def _ask(cluster: Cluster, release: Release, *arguments: str) -> Any:
+    command = cluster.helm(*arguments, "-n", release.namespace, "-o", "json")
+    failure = f"cannot read the Helm release {release.name}"
+    return json.loads(shell.output(command, failure, "Check that the context may read Secrets."))
+
+
+def headline(release: Release, version: str) -> str:
+    """Return what deploying this version does to the release."""
+    where = f"the release {release.name} in {release.namespace}"
+    if not release.exists:
+        return f"Install {where}: {version}"
+    if release.version == version:
+        return f"Update {where}: the version stays {version}"
+    verb = "DOWNGRADE" if _numbers(version) < _numbers(release.version) else "Upgrade"
+    return f"{verb} {where}: {release.version} → {version}"
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]
 
 
 def owner(workloads: Sequence[Document]) -> Release:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from config import node_addresses
 from config.model import IPAddress
@@ -26,6 +26,12 @@ class Node:
     provider_id: str
     minikube_profile: str
     is_microk8s: bool = False
+    labels: Mapping[str, str] = field(default_factory=dict, compare=False)
+
+    def matches(self, selector: Mapping[str, str]) -> bool:
+        """Return whether a nodeSelector admits it."""
+        labels = {"kubernetes.io/os": self.system, **self.labels}
+        return selector.items() <= labels.items()
 
 
 def parse(document: Document) -> Node:
@@ -45,6 +51,7 @@ def parse(document: Document) -> Node:
         provider_id=document.get("spec", {}).get("providerID", ""),
         minikube_profile=document["metadata"].get("labels", {}).get("minikube.k8s.io/name", ""),
         is_microk8s="microk8s.io/cluster" in document["metadata"].get("labels", {}),
+        labels=document["metadata"].get("labels", {}),
     )
 
 
@@ -81,6 +88,16 @@ def require_ready(nodes: Iterable[Node], skipped: Collection[str]) -> None:
             f"node {names(down)} is NotReady, and a rollout would wait for it",
             f"Bring it back, or remove it with `kubectl delete node {down[0].name}`. "
             f"To go on without it, add {skipping(down, skipped)}.",
+        )
+
+
+def require_selected(nodes: Sequence[Node], component: str, selector: Mapping[str, str]) -> None:
+    """Raise DeployError if a component could run on none of the nodes."""
+    if not any(node.matches(selector) for node in nodes):
+        labels = ", ".join(f"{name}={value}" for name, value in selector.items())
+        raise DeployError(
+            f"no {component} would run: none of the nodes {names(nodes)} has the labels {labels}",
+            f"Correct the value {component}.nodeSelector, or label a node. `kubectl get nodes --show-labels` lists theirs.",
         )
 
 

@@ -1,53 +1,69 @@
-"""The first half of a deployment: it reads and checks everything, and changes nothing outside build/."""
+"""The first half of a deployment: it checks everything and shows the change. It writes nothing outside build/."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import os
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
+from config.model import AddressRange
 from tools.deploy import (
     doctor,
     engine,
     helm,
+    history,
+    ignored,
     image,
     ingress,
     installation,
     local_cluster,
+    merge,
     nodes,
     pool,
+    records,
     registry,
     shell,
+    spelling,
     ssh,
     subnets,
+    trial,
     values,
 )
-from tools.deploy.cluster import Cluster, connect, provide_clients
+from tools.deploy.cluster import Cluster, Document, connect, provide_clients
 from tools.deploy.installation import Release
 from tools.deploy.local_cluster import LocalCluster
 from tools.deploy.nodes import Node
 from tools.deploy.options import Options
+from tools.deploy.records import Record
 from tools.deploy.registry import Registry
 from tools.deploy.shell import DeployError
 from tools.deploy.ssh import Ssh
-from tools.deploy.values import Settings, Values
+from tools.deploy.values import Values
+from tools.release.product import product
 
 DRAFT: Final = shell.WORK / "values.yaml"
 """Where a values file that is yet to be written lies during the checks."""
+PROBE_WARNING: Final = """\
+WARNING: with the recommended install, speakers send probes with a foreign source IP, for which some hosting providers and
+    switches disconnect a node. In such a network, press Ctrl-C during the build, and set recommended.enabled to false in {file}."""
 
 Destination = Registry | Ssh | LocalCluster
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What has passed the checks. `settings` are the Helm values that the release will have."""
+    """What has passed the checks. `merged` are the Helm values that the release will have, and `pods` its Pod specs."""
 
     cluster: Cluster
     nodes: Sequence[Node]
+    trial_nodes: Sequence[Node]
     release: Release
     values: Values
-    settings: Settings
+    merged: Document
+    pods: Mapping[str, Document]
+    store: records.Store
+    record: Record
     destination: Destination
     builder: str
     has_pool: bool
@@ -61,48 +77,67 @@ def make(options: Options) -> Plan:
         DeployError: a check failed.
     """
     shell.WORK.mkdir(parents=True, exist_ok=True)
-    shell.step("Checking the cluster")
     provide_clients()
     cluster = connect(options.context)
+    spelling.require_none_in({**os.environ, "CONTEXT": options.context}, cluster.context)
+    with cluster.advising():
+        return _check(cluster, options)
+
+
+def _check(cluster: Cluster, options: Options) -> Plan:
     all_nodes = [nodes.parse(document) for document in cluster.items("nodes")]
     wanted = nodes.chosen(all_nodes, options.skip_nodes)
-    shell.say(f"Nodes: {nodes.names(wanted)}")
     release = installation.find(cluster)
-    shell.say(f"This {'upgrades' if release.exists else 'installs'} the release {release.name} in {release.namespace}.")
 
-    shell.step("Checking the way to the nodes")
+    shell.step(f"Checking the way to the nodes {nodes.names(wanted)}")
     destination = _destination(options, wanted, release)
     builder = image.choose_builder(options.builder)
 
-    shell.step("Checking the pools")
+    shell.step(installation.headline(release, product().version))
+    identity = cluster.identity()
+    users_values = values.read(options.values, release, identity)
+    store = records.store(users_values.file, identity)
+    record = store.read()
+    names_file_and_cluster = options.names_values and options.context
+    if not names_file_and_cluster:
+        values.require_same_cluster(users_values, release, identity, store.clusters(), is_named=options.names_values)
+    merged = _merge(cluster, release, users_values, record, options.overwrite)
+    rehearsal = _rehearse(cluster, release, users_values, merged, destination)
+    for component, pod in rehearsal.pods.items():
+        nodes.require_selected(wanted, component, pod["nodeSelector"])
+
     pools = cluster.items("ipaddresspools.metallb.io", "-n", release.namespace)
-    pool_file = None
     pool_commands = []
-    if options.pool:
-        ranges = pool.parse(options.pool)
+    ranges = _pool_ranges(options, pools, record, all_nodes)
+    if ranges:
         pool.require_in_lan(ranges, _lan(options, cluster, release, wanted, destination))
         pool.require_no_conflict(ranges, pools, cluster.items("services", "--all-namespaces"))
         advertisements = cluster.items("l2advertisements.metallb.io,bgpadvertisements.metallb.io", "-n", release.namespace)
         pool_commands = pool.prepare(cluster, release.namespace, ranges, pools, advertisements)
-        pool_file = pool.FILE
-    has_pool = bool(pools or options.pool)
+    has_pool = bool(pools or ranges)
     if options.ingress:
         if not has_pool:
             raise DeployError("INGRESS=1 needs an external IP, but there is no pool", "Add POOL=FIRST_IP-LAST_IP.")
-        ingress.require_no_other(cluster.items("ingressclasses,services", "-n", ingress.NAMESPACE))
-
-    shell.step("Checking the values")
-    identity = cluster.identity()
-    users_values = values.read(options.values, release, identity)
-    values.require_same_cluster(users_values, release, identity)
-    settings = _settings(users_values, release)
-    if not isinstance(destination, Registry):
-        values.require_no_pull(settings, users_values.file)
-    helm.rehearse(cluster, release, _readable_file(users_values), destination.repository)
+        shell.note(cluster.advice(ingress.inspect(cluster, record.ingress).summary))
 
     shell.step("Running the checks of lbctl doctor --pre")
-    doctor.check(cluster, release.namespace, pool_file, settings)
-    return Plan(cluster, wanted, release, users_values, settings, destination, builder, has_pool, pool_commands)
+    doctor.check(cluster, release.namespace, pool.FILE if ranges else None, values.flattened(merged.values))
+    skipped = [node for node in all_nodes if node.name in options.skip_nodes]
+    return Plan(
+        cluster=cluster,
+        nodes=wanted,
+        trial_nodes=[*wanted, *_with_speaker_at_risk(cluster, release, skipped, rehearsal)],
+        release=release,
+        values=users_values,
+        merged=merged.values,
+        pods=rehearsal.pods,
+        store=store,
+        record=record,
+        destination=destination,
+        builder=builder,
+        has_pool=has_pool,
+        pool_commands=pool_commands,
+    )
 
 
 def _destination(options: Options, wanted: Sequence[Node], release: Release) -> Destination:
@@ -113,7 +148,7 @@ def _destination(options: Options, wanted: Sequence[Node], release: Release) -> 
         return ssh.prepare(options.nodes, wanted, options.skip_nodes)
     local = local_cluster.recognize(wanted)
     if local:
-        shell.say(f"This is a cluster of {local.load[0]}.")
+        shell.detail(f"This is a cluster of {local.load[0]}.")
         return local
     hosts = " ".join(node.name for node in wanted)
     remedy = f'Add REGISTRY=registry.example.org, or NODES="{hosts}" to copy it by SSH.'
@@ -130,25 +165,77 @@ def _lan(options: Options, cluster: Cluster, release: Release, wanted: Sequence[
     return subnets.Subnets((*options.subnets, *lan.networks), lan.complete)
 
 
-def _settings(users_values: Values, release: Release) -> Settings:
-    """Say what the file changes and what stays; return both."""
+def _merge(cluster: Cluster, release: Release, users_values: Values, record: Record, overwrite: Sequence[str]) -> merge.Merge:
+    """Say what the file changes and what stays."""
     file = users_values.file
-    new = values.settings(users_values)
-    old = values.flattened(release.values)
-    kept = values.kept(old, new)
+    in_file = values.users_part(values.parse(users_values))
+    in_release = values.users_part(release.values)
     if users_values.origin:
-        shell.say(f"{file} will be created from {users_values.origin}.")
-    for name in values.changed(old, new):
-        shell.say(f"  {values.shown(name, new[name])}")
-    if kept:
-        shell.say(f"The release keeps these values, which {file} does not have. To remove one, set it to null there.")
-    for name, value in kept.items():
-        shell.say(f"  {values.shown(name, value)}")
-    return kept | new
+        shell.note(f"{file} will be created from {users_values.origin}.")
+    if users_values.origin or not release.exists:
+        last = {}
+    elif record.values is not None and record.revision <= release.revision:
+        last = record.values
+    else:
+        revisions = installation.earlier_revisions(cluster, release)
+        last = history.last_deployed(in_file, file.stat().st_mtime, in_release, revisions)
+    merged = merge.three_way(last, in_file, in_release, overwrite)
+    if merged.conflicts:
+        lines = "".join(f"\n  {conflict.as_comparison()}" for conflict in merged.conflicts)
+        names = " ".join([*overwrite, *(conflict.name for conflict in merged.conflicts)])
+        raise DeployError(
+            f"both {file} and the release have changed:{lines}",
+            f"To keep the release's value, write it into {file}. To use the file's, add OVERWRITE={shell.typed([names])}.",
+        )
+    for difference in merged.changed:
+        shell.note(difference.as_change())
+    if merged.kept:
+        shell.note("These values were set elsewhere, and stay. OVERWRITE=KEY restores the file's, and null removes one.")
+    for difference in merged.kept:
+        shell.note(f"  {difference.as_comparison()}")
+    return merged
 
 
-def _readable_file(users_values: Values) -> Path:
-    if not users_values.origin:
-        return users_values.file
-    values.write(DRAFT, users_values.text)
-    return DRAFT
+def _rehearse(
+    cluster: Cluster, release: Release, users_values: Values, merged: merge.Merge, way: Destination
+) -> helm.Rehearsal:
+    """Check the values with the chart, and pass its warnings on."""
+    file = users_values.file
+    settings = values.flattened(merged.values)
+    if not isinstance(way, Registry):
+        values.require_no_pull(settings, file)
+    remedy = f"Correct {file}."
+    if users_values.origin:
+        values.write(DRAFT, users_values.text)
+        remedy = f"Run `cp {DRAFT} .`, and correct that copy."
+    rehearsal = helm.rehearse(cluster, release, merged.values, way.repository, remedy)
+    changed = [difference.name for difference in merged.changed]
+    ignored.report(rehearsal.ignored, changed, file)
+    for warning in rehearsal.warnings:
+        shell.note(warning)
+    if settings.get("recommended.enabled") and "recommended.enabled" in changed:
+        shell.note(PROBE_WARNING.format(file=file))
+    return rehearsal
+
+
+def _pool_ranges(options: Options, pools: Sequence[Document], record: Record, all_nodes: Sequence[Node]) -> list[AddressRange]:
+    """Return the ranges that the pool is to have; none if it is left alone."""
+    ranges = pool.parse(options.pool)
+    existing = pool.find(pools) or {}
+    current = pool.ranges_of(existing)
+    may_be_kept = ranges and existing and "POOL" not in options.overwrite
+    if may_be_kept and pool.keeps_its_edit(existing, ranges, record.pool):
+        shell.note(f"pool {pool.NAME} was edited, and keeps {pool.shown(current)}. OVERWRITE=POOL replaces that.")
+        return []
+    pool.require_unambiguous(options.pool, current)
+    pool.require_no_node(ranges, current, all_nodes)
+    return ranges
+
+
+def _with_speaker_at_risk(cluster: Cluster, release: Release, skipped: Sequence[Node], rehearsal: helm.Rehearsal) -> list[Node]:
+    """Return the skipped nodes whose working speaker Kubernetes would replace all the same."""
+    if not skipped or "speaker" not in rehearsal.pods:
+        return []
+    selector = rehearsal.pods["speaker"]["nodeSelector"]
+    with_speaker = trial.nodes_running(cluster.items("pods", "-n", release.namespace))
+    return [node for node in skipped if node.ready and node.name in with_speaker and node.matches(selector)]

@@ -1,10 +1,11 @@
-"""Creates the pool that POOL names, with its L2Advertisement."""
+"""Creates the pool that POOL names, with its L2Advertisement, and follows POOL unless somebody has edited the pool."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Sequence
-from pathlib import Path
+from itertools import chain
 from typing import Final
 
 import yaml
@@ -12,27 +13,99 @@ import yaml
 from config.model import AddressRange
 from config.networks import Network
 from config.text import TextError, join_limited
-from config.values import parse_ranges, show_range
-from tools.deploy import services, shell
-from tools.deploy.cluster import Cluster, Document
+from config.values import DASHES, parse_ranges, show_range, without_host_bits
+from lbctl.options import DEFAULT_NAMESPACE
+from tools.deploy import services, shell, values
+from tools.deploy.cluster import Cluster, Document, last_applied
+from tools.deploy.nodes import Node
 from tools.deploy.shell import DeployError
 from tools.deploy.subnets import Subnets
 
 NAME: Final = "default"
 FILE: Final = shell.WORK / "pool.yaml"
-ADVERTISEMENT_FILE: Final = shell.WORK / "advertisement.yaml"
+"""The pool for `lbctl doctor --pre`."""
 SUBNETS_SHOWN: Final = 3
+EXAMPLE: Final = "A range looks like 192.168.20.20-192.168.20.39."
 
 
 def parse(entries: Iterable[str]) -> list[AddressRange]:
     """Return the ranges of POOL's entries."""
     ranges: list[AddressRange] = []
-    for entry in entries:
+    for word in chain.from_iterable(map(_words, entries)):
         try:
-            ranges += parse_ranges(entry)
+            ranges += parse_ranges(word)
         except TextError as error:
-            raise DeployError(f"POOL: {error.message}", f"In POOL, {error.remedy}.") from None
+            raise DeployError(f"POOL: {error.message}", f"In POOL, {error.remedy}. {EXAMPLE}") from None
     return ranges
+
+
+def _words(entry: str) -> list[str]:
+    """Split an entry at its spaces. A range may have any dash, with spaces around it, and only the last octet after it."""
+    joined = re.sub(rf"\s*[-{''.join(DASHES)}]\s*", "-", entry)
+    return [re.sub(r"^((?:\d+\.){3})(\d+)-(\d+)$", r"\1\2-\1\3", word) for word in joined.split()]
+
+
+def require_unambiguous(entries: Iterable[str], existing: Sequence[AddressRange]) -> None:
+    """Raise DeployError for an entry that may not mean what it says. If the pool has its IPs already, only warn."""
+    for entry in entries:
+        words = _words(entry)
+        doubts = {}
+        if len(words) == 2 and not re.search("[-/]", "".join(words)):
+            doubts[entry] = ("may be a range or two IPs", f"Write {'-'.join(words)} or {','.join(words)}.")
+        for word in words:
+            if "/" in word and (network := without_host_bits(word)):
+                doubts[word] = (
+                    f"has host bits, and would mean {shown(parse([word]))}",
+                    f"Write the range as FIRST_IP-LAST_IP, or {network} if all of those IPs are unused.",
+                )
+        for text, (doubt, remedy) in doubts.items():
+            if not set(parse([text])) <= set(existing):
+                raise DeployError(f"POOL: {text} {doubt}", remedy)
+            shell.note(f"WARNING: POOL: {text} {doubt}. {remedy}")
+
+
+def require_no_node(ranges: Iterable[AddressRange], existing: Sequence[AddressRange], all_nodes: Sequence[Node]) -> None:
+    """Raise DeployError if a range would add a node's IP to the pool. An IP that is named by itself is meant."""
+    node_of = {ip: node.name for node in all_nodes for ip in node.addresses}
+    for span in ranges:
+        for ip, node in node_of.items():
+            if span.size > 1 and ip in span and not any(ip in old for old in existing):
+                raise DeployError(
+                    f"POOL: {shown([span])} includes {ip}, the IP of node {node}",
+                    f"Name only unused IPs that no DHCP server hands out. {EXAMPLE}",
+                )
+
+
+def find(pools: Iterable[Document]) -> Document | None:
+    """Return the pool that POOL is about."""
+    return next((pool for pool in pools if pool["metadata"]["name"] == NAME), None)
+
+
+def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entries: Sequence[str] | None) -> bool:
+    """Return whether only the pool has changed since the last POOL; raise DeployError if both may have."""
+    current = ranges_of(existing)
+    if set(current) == set(ranges):
+        return False
+    if last_entries:
+        last = parse(last_entries)
+        is_untouched = set(current) == set(last)
+    else:  # Without a record, POOL may only extend a plain range.
+        last = ranges_of(last_applied(existing))
+        is_untouched = len(current) == 1 and any(current[0].first in span and current[0].last in span for span in ranges)
+    if set(ranges) == set(last):
+        return True
+    if is_untouched:
+        return False
+    raise DeployError(
+        f"the pool {NAME} has {shown(current)}, which was set elsewhere, but POOL is {shown(ranges)}",
+        "To keep the pool, omit POOL. To replace its addresses, add OVERWRITE=POOL.",
+    )
+
+
+def shown(ranges: Sequence[AddressRange]) -> str:
+    """Return ranges with their size."""
+    size = sum(span.size for span in ranges)
+    return f"{', '.join(_entries(ranges))} ({size} {'IP' if size == 1 else 'IPs'})"
 
 
 def require_in_lan(ranges: Iterable[AddressRange], lan: Subnets) -> None:
@@ -57,16 +130,17 @@ def require_no_conflict(ranges: Sequence[AddressRange], pools: Iterable[Document
     """Raise DeployError if the ranges overlap another pool, or if changing our pool to them would take a Service's IP."""
     for pool in pools:
         name = pool["metadata"]["name"]
-        existing = _ranges_of(pool)
+        existing = ranges_of(pool)
         if name == NAME:
-            _require_ips_kept(existing, ranges, all_services)
+            _require_ips_kept(pool, ranges, all_services)
         elif any(old.first in new or new.first in old for old in existing for new in ranges):
             raise DeployError(f"POOL overlaps the existing pool {name}", "Omit POOL, or choose other IPs.")
 
 
-def _ranges_of(pool: Document) -> list[AddressRange]:
+def ranges_of(pool: Document) -> list[AddressRange]:
+    """Return the valid ranges of a pool."""
     ranges: list[AddressRange] = []
-    for entry in pool["spec"]["addresses"]:
+    for entry in pool.get("spec", {}).get("addresses", ()):
         try:
             ranges += parse_ranges(entry)
         except TextError:
@@ -74,7 +148,9 @@ def _ranges_of(pool: Document) -> list[AddressRange]:
     return ranges
 
 
-def _require_ips_kept(old: Sequence[AddressRange], new: Sequence[AddressRange], all_services: Iterable[Document]) -> None:
+def _require_ips_kept(pool: Document, new: Sequence[AddressRange], all_services: Iterable[Document]) -> None:
+    old = ranges_of(pool)
+    namespace = pool["metadata"].get("namespace", DEFAULT_NAMESPACE)
     for service in all_services:
         for ip in services.external_ips(service):
             was_in_pool = any(ip in span for span in old)
@@ -82,7 +158,7 @@ def _require_ips_kept(old: Sequence[AddressRange], new: Sequence[AddressRange], 
             if was_in_pool and not stays_in_pool:
                 raise DeployError(
                     f"POOL would remove {ip} from the pool {NAME}, but Service {services.key(service)} has that IP",
-                    f"Omit POOL, or include that IP. To renumber on purpose, use `kubectl edit ipaddresspool {NAME}`.",
+                    f"Omit POOL, or include that IP. To renumber on purpose, use `kubectl edit ipaddresspool {NAME} -n {namespace}`.",
                 )
 
 
@@ -97,20 +173,23 @@ def prepare(
 
     An existing pool gets only its addresses replaced: `kubectl apply` would remove its labels and its other fields.
     """
-    existing = next((pool for pool in pools if pool["metadata"]["name"] == NAME), None)
-    _write(FILE, "IPAddressPool", namespace, {"addresses": _entries(ranges)})
+    existing = find(pools)
+    document = _resource("IPAddressPool", namespace, {"addresses": _entries(ranges)})
+    FILE.write_text(yaml.safe_dump(document), encoding="utf-8")
     commands = []
     if existing is None:
-        commands.append(cluster.kubectl("apply", "-f", FILE))
-    elif _entries(_ranges_of(existing)) != _entries(ranges):
-        shell.say(f"POOL replaces these addresses of the pool {NAME}: {', '.join(existing['spec']['addresses'])}")
+        shell.note(f"pool {NAME}: (none) → {shown(ranges)}")
+        commands.append(cluster.kubectl("apply", "-f", values.write_json("pool", document)))
+    elif set(ranges_of(existing)) != set(ranges):
+        shell.note(f"pool {NAME}: {shown(ranges_of(existing))} → {shown(ranges)}")
         patch = json.dumps({"spec": {"addresses": _entries(ranges)}})
         commands.append(
             cluster.kubectl("patch", "ipaddresspools.metallb.io", NAME, "-n", namespace, "--type=merge", "-p", patch)
         )
     if _needs_advertisement(advertisements, is_new=existing is None):
-        _write(ADVERTISEMENT_FILE, "L2Advertisement", namespace, {"ipAddressPools": [NAME]})
-        commands.append(cluster.kubectl("apply", "-f", ADVERTISEMENT_FILE))
+        shell.note(f"L2Advertisement {NAME}: (none) → announces the pool {NAME}")
+        advertisement = _resource("L2Advertisement", namespace, {"ipAddressPools": [NAME]})
+        commands.append(cluster.kubectl("apply", "-f", values.write_json("advertisement", advertisement)))
     return commands
 
 
@@ -133,14 +212,13 @@ def _needs_advertisement(advertisements: Sequence[Document], *, is_new: bool) ->
     return True
 
 
-def _write(file: Path, kind: str, namespace: str, spec: Document) -> None:
-    document = {
+def _resource(kind: str, namespace: str, spec: Document) -> Document:
+    return {
         "apiVersion": "metallb.io/v1beta1",
         "kind": kind,
         "metadata": {"name": NAME, "namespace": namespace},
         "spec": spec,
     }
-    file.write_text(yaml.safe_dump(document), encoding="utf-8")
 
 
 def _entries(ranges: Iterable[AddressRange]) -> list[str]:

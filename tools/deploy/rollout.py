@@ -1,8 +1,9 @@
-"""Waits for Pods, and ends the wait as soon as it is hopeless: a node has gone down, or cannot get the image."""
+"""Waits for Pods, and ends the wait as soon as it is hopeless: a node is down or lacks the image, or a Pod keeps crashing."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import subprocess
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -23,6 +24,8 @@ from tools.deploy.shell import DeployError
 TIMEOUT_S: Final = 300
 TIMEOUT_PER_NODE_S: Final = 30
 POLL_S: Final = 3.0
+PROBLEMS_SHOWN: Final = 5
+CRASHES_MAX: Final = 3
 PULL_PATIENCE_S: Final = 12.0
 """The kubelet tries a second time after 10 s."""
 PULL_FAILURES: Final = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
@@ -53,6 +56,19 @@ def failed_pulls(pods: Iterable[Document], image: str) -> Iterator[FailedPull]:
                 break
 
 
+def crashing(pods: Iterable[Document], image: str) -> Iterator[tuple[str, str]]:
+    """Yield the Pods of DaemonSets in which this image keeps crashing, each with that container."""
+    for pod in pods:
+        metadata = pod["metadata"]
+        owner_kinds = [owner["kind"] for owner in metadata.get("ownerReferences", ())]
+        if "deletionTimestamp" in metadata or "DaemonSet" not in owner_kinds:
+            continue
+        ours = {container["name"] for container in pod["spec"]["containers"] if image in container["image"]}
+        for status in pod["status"].get("containerStatuses", ()):
+            if status["name"] in ours and status["restartCount"] >= CRASHES_MAX and "running" not in status["state"]:
+                yield metadata["name"], status["name"]
+
+
 @dataclass(frozen=True, slots=True)
 class Rollout:
     """The Pods of a namespace that run `image`."""
@@ -71,7 +87,7 @@ class Rollout:
 
     def retry_pulls(self) -> None:
         """Replace the Pods that an earlier run left without the image. The kubelet would wait for up to five minutes."""
-        pods = [pull.pod for pull in self._failed_pulls()]
+        pods = [pull.pod for pull in failed_pulls(self._pods(), self.image)]
         if pods:
             command = self.cluster.kubectl("delete", "pod", *pods, "-n", self.namespace, "--ignore-not-found", "--wait=false")
             shell.run(command, "cannot replace the Pods that lack their image", "Use an administrator's context.")
@@ -79,13 +95,15 @@ class Rollout:
     def wait_for(self, what: str, *selection: str) -> None:
         """Wait for the workloads that `kubectl rollout status` selects."""
         timeout = f"--timeout={self.timeout_s}s"
-        if self._watch(self.cluster.kubectl("rollout", "status", *selection, "-n", self.namespace, timeout)):
-            raise DeployError(f"{what} did not become ready", f"`kubectl describe pods -n {self.namespace}` says why.")
+        command = self.cluster.kubectl("rollout", "status", *selection, "-n", self.namespace, timeout)
+        if self._watch(command).returncode:
+            raise DeployError(f"{what} did not become ready", f"`kubectl describe pods -n {self.namespace}` says why.", command)
 
     def wait_for_installation(self) -> bool:
         """Wait for the controller and the speakers; return whether `lbctl status` then finds no problem."""
-        flags = ("--timeout", str(self.timeout_s), "--metallb-namespace", self.namespace)
-        if self._watch(self.cluster.lbctl("status", "--wait", *flags)) == EXIT_OK:
+        flags = ("--timeout", str(self.timeout_s), "--metallb-namespace", self.namespace, "-o", "json")
+        result = self._watch(self.cluster.lbctl("status", "--wait", *flags))
+        if result.returncode == EXIT_OK:
             return True
         # The exit status is the same for an unfinished rollout and for the problem of some Service.
         state = asyncio.run(self._state())
@@ -93,7 +111,19 @@ class Rollout:
             raise DeployError(f"{finding.code}: {finding.text}", finding.remedy)
         if state.awaited:
             raise DeployError(f"the rollout has not finished: {'; '.join(state.awaited)}", "`lbctl doctor` says why.")
+        if not result.stdout:
+            raise DeployError(f"cannot read the status: {shell.complaint(result)}", "`lbctl doctor` says why.", result.args)
+        for problem in json.loads(result.stdout)["findings"][:PROBLEMS_SHOWN]:
+            shell.note(f"WARNING: {problem['code']}: {problem['finding']}")
         return False
+
+    def wait_for_old_pods(self) -> None:
+        """Wait for the Pods that are being deleted, because a speaker announces until it has exited."""
+        names = {node.name for node in self.wanted}
+        pods = [pod for pod in self._pods() if pod["spec"].get("nodeName") in names]
+        leaving = [f"pod/{pod['metadata']['name']}" for pod in pods if "deletionTimestamp" in pod["metadata"]]
+        if leaving:
+            shell.attempt(self.cluster.kubectl("wait", "--for=delete", *leaving, "-n", self.namespace))
 
     async def _state(self) -> RolloutWait:
         state = RolloutWait()
@@ -108,18 +138,20 @@ class Rollout:
             raise DeployError(f"cannot read the rollout: {error}", "Check that the API server runs.") from None
         return state
 
-    def _watch(self, command: shell.Command) -> int:
-        """Run a command that has a timeout of its own; return its exit status."""
+    def _watch(self, command: shell.Command) -> subprocess.CompletedProcess[str]:
+        """Run a command that has a timeout of its own; return its exit status and output."""
         shell.show(command)
         first_seen: dict[str, float] = {}
-        with subprocess.Popen(command, stdin=subprocess.DEVNULL) as waiter:
+        progress = None if shell.verbose else subprocess.PIPE
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=progress, text=True) as waiter:
             try:
                 while True:
                     try:
-                        return waiter.wait(POLL_S)
+                        stdout, stderr = waiter.communicate(timeout=POLL_S)
+                        return subprocess.CompletedProcess(command, waiter.returncode, stdout, stderr or "")
                     except subprocess.TimeoutExpired:
                         self._require_nodes()
-                        first_seen = self._require_pulls(first_seen)
+                        first_seen = self._require_progress(first_seen)
             finally:
                 waiter.kill()
 
@@ -128,18 +160,25 @@ class Rollout:
         current = map(nodes.parse, self.cluster.items("nodes", shown=False))
         nodes.require_ready([node for node in current if node.name in names], self.skipped)
 
-    def _require_pulls(self, first_seen: dict[str, float]) -> dict[str, float]:
-        """Raise DeployError for a pull that keeps failing; return since when the others have failed."""
+    def _require_progress(self, first_seen: dict[str, float]) -> dict[str, float]:
+        """Raise DeployError for a Pod that keeps failing; return since when the others have failed."""
         now = time.monotonic()
         failing = {}
-        for pull in self._failed_pulls():
-            if pull.owner_kind != "DaemonSet":  # A Deployment keeps a Pod with the old settings until the new one is ready.
-                continue
-            failing[pull.pod] = first_seen.get(pull.pod, now)
-            if now - failing[pull.pod] >= PULL_PATIENCE_S:
-                raise DeployError(f"node {pull.node} cannot get the image: {pull.message}", self.pull_remedy)
+        for pod, error in self._failures():
+            failing[pod] = first_seen.get(pod, now)
+            if now - failing[pod] >= PULL_PATIENCE_S:
+                raise error
         return failing
 
-    def _failed_pulls(self) -> list[FailedPull]:
-        pods = self.cluster.items("pods", "-n", self.namespace, shown=False)
-        return list(failed_pulls(pods, self.image))
+    def _failures(self) -> Iterator[tuple[str, DeployError]]:
+        """Only DaemonSets count. A Deployment keeps a Pod with the old settings until the new one is ready."""
+        pods = self._pods()
+        for pull in failed_pulls(pods, self.image):
+            if pull.owner_kind == "DaemonSet":
+                yield pull.pod, DeployError(f"node {pull.node} cannot get the image: {pull.message}", self.pull_remedy)
+        for pod, container in crashing(pods, self.image):
+            remedy = f"`kubectl logs {pod} -c {container} -n {self.namespace}` says why."
+            yield pod, DeployError(f"the container {container} of Pod {pod} keeps crashing", remedy)
+
+    def _pods(self) -> list[Document]:
+        return self.cluster.items("pods", "-n", self.namespace, shown=False)

@@ -12,11 +12,12 @@ from tools.deploy.cluster import Cluster, Document
 from tools.deploy.shell import DeployError
 
 ASSIGNMENT_TIMEOUT_S: Final = 30.0
-SHOWN: Final = 10
-FIRST_SERVICE: Final = """No Service has an external IP yet. To try one:
-  kubectl create deployment web --image nginx
-  kubectl expose deployment web --port 80 --type LoadBalancer
-  kubectl get service web"""
+SHOWN: Final = 5
+FIRST_SERVICE: Final = (
+    "kubectl create deployment web --image nginx",
+    "kubectl expose deployment web --port 80 --type LoadBalancer",
+    "kubectl get service web",
+)
 
 
 def key(service: Document) -> str:
@@ -50,34 +51,45 @@ def curl_command(service: Document) -> str:
 def report(cluster: Cluster, lb_class: str, required: str) -> None:
     """Print the Services' IPs, after a short wait for those that have none. The Service `required`, if any, must get one."""
     deadline = time.monotonic() + ASSIGNMENT_TIMEOUT_S
-    services = _served(cluster, lb_class, shown=True)
+    services = _served(cluster, lb_class)
     while not all(map(external_ips, services)) and time.monotonic() < deadline:
         time.sleep(1)
-        services = _served(cluster, lb_class, shown=False)
+        services = _served(cluster, lb_class)
     if not services:
-        shell.say(FIRST_SERVICE)
+        shell.note("No Service has an external IP yet. To try one:")
+        for line in FIRST_SERVICE:
+            shell.note("  " + cluster.advice(f"`{line}`").strip("`"))
     services.sort(key=lambda service: key(service) != required)
     for service in services[:SHOWN]:
         ips = ", ".join(map(str, external_ips(service)))
-        shell.say(f"{key(service)}: {ips or 'no external IP'}")
+        shell.note(f"{key(service)}: {ips or 'no external IP'}")
     if len(services) > SHOWN:
-        shell.say(f"... and {len(services) - SHOWN} more")
+        shell.note(f"... and {len(services) - SHOWN} more")
     for service in services:
         if external_ips(service):
             continue
-        explain = f"`lbctl explain svc/{service['metadata']['name']} -n {service['metadata']['namespace']}` says why."
         if key(service) == required:
-            raise DeployError(f"Service {required} got no external IP", explain)
-        shell.say(f"Service {key(service)} has no external IP. {explain}")
+            raise DeployError(f"Service {required} got no external IP", explain(required))
+        shell.note(cluster.advice(f"Service {key(service)} has no external IP. {explain(key(service))}"))
         break
     for service in services:
         if command := curl_command(service):
             answer = " It gets nginx's 404 until you add an Ingress." if key(service) == required else ""
-            shell.say(f"\nTry {key(service)} from a machine in the LAN that is not a node.{answer}\n  {command}")
+            shell.note(f"Try {key(service)} from a machine in the LAN that is not a node.{answer}\n      {command}")
             break
 
 
-def _served(cluster: Cluster, lb_class: str, *, shown: bool) -> list[Document]:
-    services = cluster.items("services", "--all-namespaces", shown=shown)
-    balanced = [service for service in services if service["spec"]["type"] == "LoadBalancer"]
-    return [service for service in balanced if service["spec"].get("loadBalancerClass", "") == lb_class]
+def explain(service_key: str) -> str:
+    """Return the advice for a Service that does not work."""
+    namespace, _, name = service_key.partition("/")
+    return f"`lbctl explain svc/{name} -n {namespace}` says why."
+
+
+def load_balancers(cluster: Cluster) -> list[Document]:
+    """Return the Services of type LoadBalancer."""
+    services = cluster.items("services", "--all-namespaces", shown=False)
+    return [service for service in services if service["spec"]["type"] == "LoadBalancer"]
+
+
+def _served(cluster: Cluster, lb_class: str) -> list[Document]:
+    return [service for service in load_balancers(cluster) if service["spec"].get("loadBalancerClass", "") == lb_class]

@@ -1,10 +1,13 @@
-"""The user's values file: where it comes from, and what it changes in an existing release."""
+"""The user's values file: where it comes from, what it sets, and which cluster it is for."""
 
 from __future__ import annotations
 
+import copy
+import hashlib
 import json
+import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -12,14 +15,15 @@ from typing import Any, Final
 import yaml
 
 from config import yaml_text
+from tools.deploy import merge, shell
 from tools.deploy.cluster import Document
 from tools.deploy.installation import Release
 from tools.deploy.shell import DeployError
+from tools.release.product import CHART
 
 DEFAULT_FILE: Final = Path("values.yaml")
 EXAMPLE: Final = Path("values.example.yaml")
-SET_BY_DEPLOY: Final = ("image.repository", "image.tag")
-MAY_HOLD_SECRETS: Final = frozenset({"extraEnv", "extraContainers", "secretValue"})
+SET_BY_DEPLOY: Final = ("image.repository", "image.tag", "controller.imageNodes")
 CLUSTER_LINE: Final = "# make deploy created this file for the cluster "
 
 Settings = dict[str, Any]
@@ -50,21 +54,31 @@ def read(file: Path, release: Release, identity: str) -> Values:
 
 
 def _export_command(release: Release, file: Path | str) -> str:
-    return f"helm get values {release.name} -n {release.namespace} -o yaml > {file}"
+    return f"helm get values {release.name} -n {release.namespace} -o yaml > {shell.typed([file])}"
 
 
-def require_same_cluster(values: Values, release: Release, identity: str) -> None:
-    """Raise DeployError if values.yaml was created for another cluster, and would change the release of this one."""
-    created_for = re.search(rf"(?m)^{CLUSTER_LINE}(\S+)", values.text)
-    if values.file != DEFAULT_FILE or not release.exists or not created_for or created_for[1] == identity:
+def require_same_cluster(
+    values: Values, release: Release, identity: str, deployed_to: Collection[str] = (), *, is_named: bool = False
+) -> None:
+    """Raise DeployError if the file is that of another cluster, and would change this one.
+
+    A file that VALUES names (`is_named`) may install a new release.
+    """
+    clusters = {*deployed_to, *re.findall(rf"(?m)^{CLUSTER_LINE}(\S+)", values.text)}
+    if not clusters or identity in clusters:
         return
     names = changed(flattened(release.values), settings(values))
-    if names:
-        raise DeployError(
-            f"{values.file} was created for another cluster, and would change {', '.join(names)} in this one",
-            f"Check the context. To give this cluster its own file, run `{_export_command(release, 'FILE')}` in its context, "
-            f"and add VALUES=FILE. To use {values.file} here too, delete its line that names the cluster.",
-        )
+    is_harmless = not names if release.exists else is_named
+    if is_harmless:
+        shell.note(f"WARNING: so far, {values.file} was used for another cluster.")
+        return
+    effect = f"change {', '.join(names)}" if release.exists else "install metallb-py"
+    start = f"run `{_export_command(release, 'FILE')}`" if release.exists else f"copy {EXAMPLE}"
+    raise DeployError(
+        f"{values.file} belongs to another cluster, and would {effect} in this one",
+        f"Check the context. To give this cluster its own file, {start}, and add VALUES=FILE. "
+        f"To use this file here too, name both once: VALUES={values.file} CONTEXT=NAME.",
+    )
 
 
 def require_no_pull(release_settings: Settings, file: Path) -> None:
@@ -82,10 +96,13 @@ def write(file: Path, text: str) -> None:
     file.write_text(text, encoding="utf-8")
 
 
-def shown(name: str, value: Any) -> str:
-    """Return a setting for the terminal, or for a CI job's log."""
-    is_hidden = value and name.rpartition(".")[2] in MAY_HOLD_SECRETS
-    return f"{name}: {'(not shown)' if is_hidden else json.dumps(value)}"
+def write_json(stem: str, document: Document) -> Path:
+    """Write the input of a command. The file is named by its content, so that runs for two clusters do not mix."""
+    text = json.dumps(document, ensure_ascii=False, indent=2)
+    file = shell.WORK / f"{stem}-{hashlib.sha256(text.encode()).hexdigest()[:12]}.json"
+    draft = file.with_suffix(f".{os.getpid()}")
+    write(draft, text)
+    return draft.replace(file)
 
 
 class _Dumper(yaml.SafeDumper):
@@ -97,33 +114,77 @@ _Dumper.add_implicit_resolver("tag:yaml.org,2002:float", re.compile(r"^[-+.\d][-
 
 
 def _as_file(values: Document) -> str:
-    image = {key: value for key, value in (values.get("image") or {}).items() if f"image.{key}" not in SET_BY_DEPLOY}
-    kept = {key: value for key, value in values.items() if key != "image"}
-    if image:
-        kept["image"] = image
+    kept = users_part(values)
     heading = f"# Your Helm values. {EXAMPLE} has the recommended ones, and docs/reference/helm-values.md lists all.\n"
     return heading + yaml.dump(kept, Dumper=_Dumper) if kept else heading
 
 
+def users_part(values: Document) -> Document:
+    """Return values without those that each run sets."""
+    rest = copy.deepcopy(values)
+    for name in SET_BY_DEPLOY:
+        section, key = name.split(".")
+        if merge.get(rest, (section, key)) is not merge.UNSET:
+            del rest[section][key]
+            if not rest[section]:
+                del rest[section]
+    return rest
+
+
+def chart_defaults() -> Document:
+    """Return the chart's own values."""
+    defaults: Document = yaml_text.load((CHART / "values.yaml").read_bytes())
+    return defaults
+
+
 def settings(values: Values) -> Settings:
+    """Return what a file sets, by dotted names."""
+    return flattened(parse(values))
+
+
+def parse(values: Values) -> Document:
     """Return what a file sets.
 
     Raises:
-        DeployError: it is not a YAML mapping, or it repeats a key, of which Helm would silently use only the last.
+        DeployError: it is not one YAML mapping, or it repeats a key, of which Helm would silently use only the last.
     """
+    documents = []
     try:
-        document = yaml_text.load(values.text)
         for node in yaml_text.compose_all(values.text):
             _reject_repeated_keys(node, "", values.file)
-    except (yaml.YAMLError, ValueError) as error:
+            _drop_empty_sections(node, chart_defaults())
+            as_json = json.dumps(yaml_text.construct(node), allow_nan=False)  # This also expands aliases.
+            if as_json != "null":
+                documents.append(json.loads(as_json))
+    except (yaml.YAMLError, ValueError, TypeError) as error:
         raise DeployError(f"{values.file} is not valid YAML: {error}", "Correct the file.") from None
-    if not isinstance(document, dict | None):
+    if len(documents) > 1:
+        raise DeployError(f"{values.file} has several YAML documents", "Join them, without the `---` between.")
+    document = documents[0] if documents else {}
+    if not isinstance(document, dict):
         raise DeployError(f"{values.file} is not a mapping of Helm values", f"Write it like {EXAMPLE}.")
-    for key in document or ():
-        if "." in str(key):  # The manual abbreviates so, but Helm would take it for an unknown key.
-            nested = key.replace(".", ": {") + ": …" + "}" * key.count(".")
-            raise DeployError(f"{values.file} has the key {key}, which Helm would ignore", f"Nest it: `{nested}`.")
-    return flattened(document or {})
+    for key in document:
+        if "." in key:  # The manual abbreviates so, but Helm would take it for an unknown key.
+            raise DeployError(f"{values.file} has the key {key}, which Helm would ignore", f"Nest it: `{nested(key)}`.")
+    return document
+
+
+def nested(name: str) -> str:
+    """Return how a file writes a dotted name."""
+    return name.replace(".", ": {") + ": …" + "}" * name.count(".")
+
+
+def _drop_empty_sections(node: yaml.Node, defaults: Document) -> None:
+    """A section that holds only comments sets nothing. YAML reads it as null, which would remove all of its values."""
+    if not isinstance(node, yaml.MappingNode):
+        return
+    for key, value in list(node.value):
+        default = defaults.get(str(key.value))
+        if not isinstance(default, dict):
+            continue
+        if value.tag.endswith(":null") and not value.value:
+            node.value.remove((key, value))
+        _drop_empty_sections(value, default)
 
 
 def _reject_repeated_keys(node: yaml.Node, prefix: str, file: Path) -> None:
@@ -153,13 +214,6 @@ def _leaves(section: Document, prefix: str) -> Iterator[tuple[str, Any]]:
             yield from _leaves(value, f"{prefix}{key}.")
         else:
             yield f"{prefix}{key}", value
-
-
-def kept(old: Settings, new: Settings) -> Settings:
-    """Return the release's settings that stay because the file replaces neither them nor their section."""
-    sections = tuple(f"{name}." for name in new)
-    unmentioned = {name: value for name, value in old.items() if not f"{name}.".startswith(sections)}
-    return {name: value for name, value in unmentioned.items() if value is not None}
 
 
 def changed(old: Settings, new: Settings) -> list[str]:

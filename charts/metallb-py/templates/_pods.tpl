@@ -24,9 +24,28 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- with $values.runtimeClassName }}
 runtimeClassName: {{ quote . }}
 {{- end }}
-{{- with $values.affinity }}
+{{- $affinity := deepCopy $values.affinity }}
+{{- if and (eq (last .) "controller") $values.imageNodes (hasPrefix "localhost/" $root.Images.controller.repository) }}
+  {{- include "metallb-py.requireNodes" (dict "affinity" $affinity "nodes" $values.imageNodes) }}
+{{- end }}
+{{- with $affinity }}
 affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- end }}
+
+{{/* Narrows `.affinity` to `.nodes`. Terms are alternatives, and can name only one node, so each is repeated for each node. */}}
+{{- define "metallb-py.requireNodes" -}}
+{{- $nodeAffinity := .affinity.nodeAffinity | default dict }}
+{{- $required := $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution | default dict }}
+{{- $terms := list }}
+{{- range $term := $required.nodeSelectorTerms | default (list dict) }}
+  {{- range $.nodes }}
+    {{- $name := dict "key" "metadata.name" "operator" "In" "values" (list (toString .)) }}
+    {{- $terms = append $terms (set (deepCopy $term) "matchFields" (append ($term.matchFields | default list) $name)) }}
+  {{- end }}
+{{- end }}
+{{- $_ := set $nodeAffinity "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) }}
+{{- $_ := set .affinity "nodeAffinity" $nodeAffinity }}
 {{- end }}
 
 {{- define "metallb-py.args" -}}

@@ -41,7 +41,7 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
   {{- $value := index $.values $key }}
   {{- $structured := or (has (kindOf $default) (list "map" "slice")) (has (kindOf $value) (list "map" "slice")) }}
   {{- if or (kindIs "invalid" $value) (and $structured (ne (kindOf $value) (kindOf $default))) }}
-    {{- if $value }}{{ $_ := set $.ignored (print $.path $key) true }}{{ end }}
+    {{- if or $value (kindIs "bool" $value) }}{{ $_ := set $.ignored (print $.path $key) true }}{{ end }}
     {{- $_ := set $.values $key $default }}
   {{- else if kindIs "string" $default }}
     {{- $_ := set $.values $key (default $default $value | toString) }}

@@ -161,7 +161,7 @@ def test_an_existing_pool_keeps_its_other_fields_and_its_advertisements(tmp_path
     advertisement = {"kind": kind, "metadata": {"name": "mine"}, "spec": spec}
     commands = pool.prepare(Cluster("lab"), "net", pool.parse(["192.0.2.32-192.0.2.47"]), pools, [advertisement])
     assert [command[1] for command in commands] == verbs
-    assert any(pool.FILE in command for command in commands) == (not pools)
+    assert any("/pool-" in str(command[3]) for command in commands) == (not pools)
 
 
 def test_the_bundle_does_not_take_the_service_of_an_installation_with_another_class():

@@ -60,15 +60,13 @@ def test_the_file_of_one_cluster_does_not_change_the_release_of_another():
     with pytest.raises(DeployError, match=r"would change recommended\.enabled, crds\.keep"):
         values.require_same_cluster(again, production, "production")
     values.require_same_cluster(again, production, "test")
-    values.require_same_cluster(again, Release(), "recreated")
+    values.require_same_cluster(again, Release(), "recreated", is_named=True)
     values.require_same_cluster(again, Release(exists=True, values=yaml.safe_load(first.text)), "recreated")
 
 
 def test_passwords_in_the_values_stay_private():
     values.write(values.DEFAULT_FILE, "")
     assert values.DEFAULT_FILE.stat().st_mode & 0o077 == 0
-    assert "password" not in values.shown("speaker.extraEnv", [{"name": "HTTPS_PROXY", "value": "me:password@proxy"}])
-    assert values.shown("speaker.logLevel", "debug") == 'speaker.logLevel: "debug"'
 
 
 def test_an_image_without_a_registry_cannot_always_be_pulled():
@@ -102,12 +100,6 @@ def test_a_file_whose_settings_would_not_arrive_is_rejected(text, cause):
     with pytest.raises(DeployError) as error:
         settings_for(Release())
     assert cause in f"{error.value.cause} {error.value.remedy}"
-
-
-def test_values_are_kept_unless_they_or_their_section_are_replaced():
-    old = {"speaker.bgp": False, "speaker.bgpResources.limits.cpu": 1, "speaker.logLevel": "debug", "tls.minVersion": "x"}
-    new = {"speaker.bgp": True, "tls": None}
-    assert values.kept(old, new) == {"speaker.bgpResources.limits.cpu": 1, "speaker.logLevel": "debug"}
 
 
 def test_only_the_values_that_solve_a_finding_waive_it():

@@ -1,0 +1,149 @@
+"""`make deploy DRY_RUN=1` with a real API server, Helm and kubectl. The nodes claim to be kind's, so they need no SSH."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+from collections.abc import Iterator
+
+import pytest
+import yaml
+
+from lab.apiserver.server import running
+from lab.cluster import binaries
+from lab.cluster.relay import Listen
+from lab.runtime.processes import GO_ENV
+from tests.integration.release.helm import template
+from tests.support.installs.clone import FAILED, Clone
+from tests.support.marks import long
+from tests.support.ports import free_port
+from tests.support.programs import skip_if_missing
+from tools.deploy import ingress
+from tools.deploy.cluster import Cluster
+
+HELM = "helm upgrade --install metallb charts/metallb-py -n metallb-system --create-namespace"
+
+
+def add_node(clone: Clone, number: int, ready: str) -> None:
+    node = {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {"name": f"n{number}", "labels": {"uplink": "a"}},
+        "spec": {"providerID": f"kind://docker/test/n{number}"},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": f"192.0.2.1{number}"}],
+            "conditions": [{"type": "Ready", "status": ready}],
+            "nodeInfo": {"architecture": "amd64"},
+        },
+    }
+    clone.shell(f"echo '{json.dumps(node)}' | kubectl create -f -")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clone]:
+    folder = tmp_path_factory.mktemp("deploy")
+    with skip_if_missing():
+        path = f"{binaries.install()}:{os.environ['PATH']}"
+    with running([Listen("127.0.0.1", free_port())], folder / "api") as server:
+        asyncio.run(server.until_ready())
+        environment = {"PATH": path, "HOME": str(folder), "KUBECONFIG": str(server.kubeconfig), "BUILDER": "apt"}
+        clone = Clone(folder / "clone", environment | GO_ENV)
+        clone.add_program("kind", "exit 1")
+        add_node(clone, 1, "True")
+        yield clone
+
+
+@pytest.fixture
+def clone(site: Clone) -> Clone:
+    site.values.unlink(missing_ok=True)
+    return site
+
+
+def test_a_dry_run_shows_the_change_and_makes_none(clone: Clone) -> None:
+    printed = clone.deploy("""DRY_RUN=1 POOL="'192.0.2.20 - 39'" INGRESS=Yes""")
+    assert "rbac.asking: (unset) → true" in printed
+    assert "192.0.2.20-192.0.2.39 (20 IPs)" in printed
+    assert "$ kubectl" not in printed
+    assert not clone.values.exists()
+    assert clone.shell("helm list --short --all-namespaces") == ""
+
+
+@pytest.mark.parametrize(
+    ("variables", "text", "cause"),
+    [
+        ("NAMESPACE=lb", "", "has no variable NAMESPACE"),
+        ("POOL=192.0.2.20 192.0.2.39", "", "neither a variable nor a target"),
+        ("POOL=192.0.2.240/24", "", "192.0.2.0-192.0.2.255 (256 IPs)"),
+        ("", "speaker: {standIn.enabled: false}", "would ignore `speaker.standIn.enabled`"),
+        ("", "speaker: {standIn: false}", "would ignore `speaker.standIn`"),
+        ("", "speaker: {nodeSelector: {edge: a}}", "no speaker would run"),
+        pytest.param("", "speaker: {logLevel: loud}", "$ helm upgrade", marks=long),
+    ],
+)
+def test_a_mistake_stops_the_checks(clone: Clone, variables: str, text: str, cause: str) -> None:
+    clone.values.write_text(text)
+    assert cause in clone.deploy(f"DRY_RUN=1 {variables}", FAILED)
+
+
+def test_advice_reaches_the_cluster_of_the_run_from_any_shell(clone: Clone) -> None:
+    add_node(clone, 2, "False")
+    context = clone.shell("kubectl config current-context").strip()
+    (advice,) = re.findall(r"`(kubectl .*)`", clone.deploy("DRY_RUN=1", FAILED))
+    assert f"--context={context}" in advice
+    clone.shell(f"KUBECONFIG=/dev/null {advice}")
+    assert clone.shell("kubectl get nodes -o name").split() == ["node/n1"]
+
+
+@long
+def test_a_release_without_a_record_keeps_what_helm_has_set(clone: Clone) -> None:
+    clone.values.write_text("rbac: {asking: true}\nspeaker: {nodeSelector: {edge: null, uplink: a}}")
+    os.utime(clone.values, (0, 0))
+    clone.shell(f"{HELM} -f values.yaml && {HELM} --reuse-values --set rbac.asking=false")
+    both = "rbac.asking: false in the release, true in the file"
+    assert both in clone.deploy("DRY_RUN=1")
+    clone.values.touch()
+    assert both in clone.deploy("DRY_RUN=1", FAILED)
+    assert "rbac.asking: false → true" in clone.deploy("DRY_RUN=1 OVERWRITE=rbac.asking")
+    clone.shell("helm uninstall metallb -n metallb-system")
+
+
+def test_only_an_untouched_ingress_bundle_is_upgraded(clone: Clone, monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
+    for name, value in clone.environment.items():
+        monkeypatch.setenv(name, value)
+    cluster = Cluster(clone.shell("kubectl config current-context").strip())
+    clone.shell(f"mkdir -p {tmp_path}/build/deploy; cp -rL manifests {tmp_path}")
+    monkeypatch.chdir(tmp_path)
+    patch = f"kubectl patch -n {ingress.NAMESPACE}"
+
+    clone.shell(f"kubectl create namespace {ingress.NAMESPACE}")
+    ingress.apply(cluster, ingress.inspect(cluster, "").differing)
+    clone.shell(f"""{patch} service/{ingress.NAME} -p '{{"spec": {{"ports": [{{"name": "git", "port": 2222}}]}}}}'""")
+    file = tmp_path / ingress.BUNDLE / "20-controller.yaml"
+    file.write_text(file.read_text().replace("grace-period=5", "grace-period=6"))
+    newer = ingress.inspect(cluster, "")
+    assert newer.state is ingress.State.OUTDATED, "add the bundle's digest to ingress.RELEASED"
+    ingress.apply(cluster, newer.differing)
+    assert ingress.inspect(cluster, "").state is ingress.State.CURRENT
+
+    flag = [{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--enable-ssl-passthrough"}]
+    clone.shell(f"{patch} daemonset/{ingress.NAME} --type=json -p '{json.dumps(flag)}'")
+    assert ingress.inspect(cluster, newer.digest).state is ingress.State.CUSTOMIZED
+
+    components = [f"manifests/components/{name}" for name in ("ingress-nginx", "ingress-nginx-one-namespace")]
+    (tmp_path / "kustomization.yaml").write_text(json.dumps({"components": components}))
+    clone.shell(f"kubectl apply -k {tmp_path}")
+    assert ingress.inspect(cluster, newer.digest).state is ingress.State.CUSTOMIZED
+
+
+@pytest.mark.parametrize(("repository", "nodes"), [("localhost/metallb-py", ["n1", "n2"]), ("example.org/metallb-py", [])])
+def test_the_controller_stays_on_the_nodes_with_a_local_image(repository: str, nodes: list[str]) -> None:
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    own = {"matchExpressions": [{"key": "zone", "operator": "Exists"}]}
+    controller = {"imageNodes": ["n1", "n2"], "affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": [own]}}}}
+    values = {"image": {"repository": repository}, "controller": controller}
+    deployment = yaml.safe_load(template(values, "--show-only=templates/controller/deployment.yaml"))
+    terms = deployment["spec"]["template"]["spec"]["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+    narrowed = [own | {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]} for node in nodes]
+    assert terms == (narrowed or [own])

@@ -1,0 +1,72 @@
+"""Whose value wins when the values file and the release differ."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tools.deploy import history, merge, values
+
+
+def merged(last, file, release, *overwrite):
+    documents = [values.parse(values.Values(Path("values.yaml"), text)) for text in (last, file, release)]
+    return merge.three_way(*documents, overwrite)
+
+
+def outcomes(result):
+    kinds = ("changed", "kept", "conflicts")
+    return ", ".join(f"{kind} {difference.name}" for kind in kinds for difference in getattr(result, kind))
+
+
+@pytest.mark.parametrize(
+    ("last", "file", "release", "expected", "outcome"),
+    [
+        ("a: 1", "a: 2", "a: 1", "a: 2", "changed a"),
+        ("a: {b: false}", "", "a: {b: false, c: 0}", "a: {c: 0}", "changed a.b, kept a.c"),
+        ("a: 1", "a: 1", "a: 2", "a: 2", "kept a"),
+        ("a: 1", "a: 1", "", "{}", "kept a"),
+        ("a: 1", "a: 2", "a: 2", "a: 2", ""),
+        ("a: 1", "a: 2", "a: 3", "a: 3", "conflicts a"),
+        ("a: 1", "", "a: 3", "a: 3", "conflicts a"),
+        ("", "a: 2", "a: 3", "a: 3", "conflicts a"),
+        ("a: [1, 2]", "a: [2]", "a: [1, 2]", "a: [2]", "changed a"),
+        ("a: {x.io/b: 1}", "a: {x.io/c: 1}", "a: {x.io/b: 1}", "a: {x.io/c: 1}", "changed a.x.io/c, changed a.x.io/b"),
+        ("", "tls: null", "tls: {a: 1}", "tls: null", "changed tls"),
+        ("tls: null", "tls: null", "tls: {a: 1}", "tls: {a: 1}", "kept tls"),
+        ("", "tls:\n  # a: 2\n---\n", "tls: {a: 1}", "tls: {a: 1}", "kept tls.a"),
+        ("", "tls: {a: 1}", "tls: null", "tls: {a: 1}", "changed tls.a"),
+        ("", "", "a: {runAsUser: null}", "a: {runAsUser: null}", ""),
+    ],
+)
+def test_each_side_keeps_its_own_changes(last, file, release, expected, outcome):
+    result = merged(last, file, release)
+    assert result.values == yaml.safe_load(expected)
+    assert outcomes(result) == outcome
+
+
+def test_node_selectors_are_never_mixed():
+    edge, uplink, other = (f"speaker: {{nodeSelector: {{{label}: a}}}}" for label in ("edge", "uplink", "other"))
+    assert merged(edge, uplink, edge).values == yaml.safe_load(uplink)
+    assert outcomes(merged(uplink, other, edge)) == "conflicts speaker.nodeSelector"  # After a rollback.
+
+
+def test_overwriting_spares_what_was_never_in_the_file():
+    sides = ("{a: 1, b: 1}", "{a: 2, b: 1}", "{a: 3, b: 3, c: 3}")
+    assert merged(*sides, "a").values == {"a": 2, "b": 3, "c": 3}
+    assert merged(*sides, "1").values == {"a": 2, "b": 1, "c": 3}
+
+
+@pytest.mark.parametrize(
+    ("in_file", "edited_at", "outcome"), [(1, 50, "kept a"), (1, 150, "conflicts a"), (3, 150, "changed a")]
+)
+def test_without_a_record_the_history_shows_who_changed_a_value(in_file, edited_at, outcome):
+    file = {"a": in_file}
+    release = {"a": 2}
+    last = history.last_deployed(file, edited_at, release, [history.Revision(100, {"a": 1})])
+    assert outcomes(merge.three_way(last, file, release)) == outcome
+
+
+@pytest.mark.parametrize("file", ["speaker: null", "speaker: {extraEnv: null}"])
+def test_a_password_is_not_shown(file):
+    (difference,) = merged("", file, "speaker: {extraEnv: [{name: HTTPS_PROXY, value: 'me:password@proxy'}]}").changed
+    assert "password" not in difference.as_change() + difference.as_comparison()

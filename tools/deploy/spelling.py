@@ -1,0 +1,69 @@
+"""Refuses what make would pass over in silence: a misspelled variable, and a word that has lost its quotes."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from tools.deploy.shell import DeployError
+from tools.release.product import ROOT
+
+FOR_OTHER_PROGRAMS: Final = re.compile(
+    r"KUBECONFIG|PATH|HOME|TMPDIR|SHELL|LANG|\w*PYTHON\w*|\w+_(PROXY|proxy)|SOURCE_DATE_EPOCH|REGISTRY_AUTH_FILE|HELM_(?!NAMESPACE)\w+"
+    r"|(AWS|BUILDAH|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|XDG)_\w+"
+)
+"""make passes the variables of its command line on to the programs that a deployment runs."""
+SYNONYMS: Final = {"KUBECONTEXT": "CONTEXT", "KUBECTX": "CONTEXT", "HELMKUBECONTEXT": "CONTEXT", "VALUESFILE": "VALUES"}
+ORDINARY_WORDS: Final = frozenset({"CONTENT", "VALUE"})
+CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS")
+"""Without one of these, a run deploys something else. Without another, it stops or does the same."""
+
+
+def meant(name: str, known: Iterable[str]) -> str:
+    """Return the known variable that a name is another spelling of; empty if there is none."""
+    letters = re.sub(r"[-_]", "", name.upper())
+    if letters in SYNONYMS:
+        return SYNONYMS[letters]
+    for variable in known:
+        correct = variable.replace("_", "")
+        is_close = abs(len(letters) - len(correct)) <= 1 and difflib.get_close_matches(letters, [correct], cutoff=0.83)
+        if is_close:
+            return variable
+    return ""
+
+
+def require_known(typed: Iterable[str], known: Collection[str]) -> None:
+    """Raise DeployError for a variable on make's command line that nothing reads."""
+    for name in typed:
+        if name in known or FOR_OTHER_PROGRAMS.fullmatch(name):
+            continue
+        remedy = f"It takes {', '.join(known)}. Put a variable for another program before `make`."
+        if variable := meant(name, known):
+            remedy = f"Did you mean {variable}?"
+        raise DeployError(f"make deploy has no variable {name}", remedy)
+
+
+def require_targets(goals: Iterable[str]) -> None:
+    """Raise DeployError for a word on make's command line that is no target. make would complain only after deploying."""
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    targets = re.findall(r"(?m)^([\w-]+):", makefile)
+    words = list(goals)
+    later = words[words.index("deploy") :] if "deploy" in words else []
+    for word in later:
+        if word not in targets:
+            raise DeployError(
+                f"`{word}` is neither a variable nor a target",
+                'Write variables like DRY_RUN=1, and quote a value with spaces: NODES="node1 node2".',
+            )
+
+
+def require_none_in(environment: Mapping[str, str], context: str) -> None:
+    """Raise DeployError if the environment has a variable only under another spelling. `context` is the one in use."""
+    for name, value in environment.items():
+        variable = meant(name, CHANGE_THE_OUTCOME)
+        if not value or not variable or environment.get(variable) or name in ORDINARY_WORDS:
+            continue
+        if (variable, value) != ("CONTEXT", context):
+            raise DeployError(f"{name} is set, but make deploy reads only {variable}", f"Set {variable}, or unset {name}.")
