@@ -1,0 +1,138 @@
+"""The preempt delay: its timer, what counts as a dropout, and its effect on elections."""
+
+import os
+import time
+
+import pytest
+from msgspec.structs import replace
+
+from speaker.decide.health import Check, Fault, PreemptDelay, PreemptState, Rules, Stopping
+from speaker.decide.peer_table import PeerEvent
+from speaker.decide.plan import decide
+from speaker.decide.reason import Reason
+from speaker.health.boot_marker import claim_first_start
+from speaker.health.damping import STABLE_S
+from speaker.health.dropouts import MISSED_S, Dropouts
+from speaker.health.preempt import PreemptTimer
+from speaker.health.report import HealthReport, cluster_health
+from tests.support.builders_speaker import a_service, a_world
+from tests.unit.speaker.peers import a_table
+
+WEB = a_service()
+FIRST, SECOND, THIRD = USUAL = decide(WEB, a_world("a b c", WEB)).ranking
+SETTLED = HealthReport(rules=max(Rules))
+BOOTING = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.BOOTING))
+WAIVED = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.WAIVED, 1_800_000_000))
+EARLIER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT, 1_800_000_000))
+LATER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_DROPOUTS, 1_800_000_001))
+RECOVERING = replace(SETTLED, faults=(Fault(Check.KUBE_PROXY_FAILING, recovering=True),))
+
+
+@pytest.mark.parametrize(("others_stayed", "state"), [(True, PreemptState.AFTER_BOOT), (False, PreemptState.WAIVED)])
+def test_the_delay_after_a_boot_counts_from_when_the_node_is_ready(others_stayed, state):
+    timer = PreemptTimer(35, has_just_booted=True)
+    timer.update(90, is_ready=False, others_stayed=others_stayed)
+    assert (timer.state, timer.wake_at) == (PreemptState.BOOTING, None)
+    timer.update(100, is_ready=True, others_stayed=others_stayed)
+    assert (timer.state, timer.wake_at) == (state, 135)
+    timer.update(135, is_ready=True, others_stayed=others_stayed)
+    assert (timer.state, timer.wake_at) == (None, None)
+
+
+def wait_after_dropout(timer, at, *, others_stayed=True):
+    timer.update(at, is_ready=True, others_stayed=True)
+    timer.on_dropout(at)
+    timer.on_dropout(at + 1)
+    back_at = timer.wake_at
+    timer.update(back_at, is_ready=True, others_stayed=others_stayed)
+    return timer.ends_at - back_at if timer.state is PreemptState.AFTER_DROPOUTS else 0
+
+
+def test_the_delay_doubles_up_to_a_limit_and_is_forgotten():
+    timer = PreemptTimer(35, has_just_booted=False)
+    assert [wait_after_dropout(timer, at) for at in range(0, 120, 20)] == [0, 35, 70, 140, 240, 240]
+    assert wait_after_dropout(timer, timer.ends_at + STABLE_S) == 0
+
+
+def test_outages_of_all_nodes_do_not_add_up():
+    timer = PreemptTimer(35, has_just_booted=False)
+    assert [wait_after_dropout(timer, at, others_stayed=False) for at in (0, 20, 40)] == [0, 0, 0]
+    assert wait_after_dropout(timer, 60) == 35
+
+
+@pytest.mark.parametrize(
+    ("others", "lost", "has_carrier", "router_is_silent", "is_own"),
+    [
+        ("b", "b", False, False, True),
+        ("bc", "bc", True, True, True),
+        ("bc", "bc", True, False, False),
+        ("bc", "b", True, True, False),
+        ("b", "b", True, True, False),
+    ],
+    ids=["no carrier", "alone without a router", "alone with a router", "in the majority", "one of two"],
+)
+def test_a_partition_is_a_dropout_only_with_evidence_against_this_node(others, lost, has_carrier, router_is_silent, is_own):
+    peers = a_table(others)
+    dropouts = Dropouts(peers)
+    for node in lost:
+        peers.handle(node, PeerEvent.DECLARED_DEAD, 10)
+        dropouts.on_member_missed(node, 10)
+    dropouts.update(10, has_carrier=has_carrier, router_is_silent=router_is_silent, hears_nobody=False)
+    assert dropouts.is_away is is_own
+    assert dropouts.is_dropout("b", 11) is is_own
+    assert dropouts.has_missed_router(11) is router_is_silent
+
+
+def test_a_node_that_is_declared_dead_without_missing_anybody_was_frozen():
+    assert Dropouts(a_table("abc")).is_dropout("b", 10)
+
+
+def test_a_session_that_stays_down_is_not_lost_again():
+    dropouts = Dropouts(a_table("abc"))
+    dropouts.follow_sessions([7], 10)
+    assert dropouts.has_lost_session(10)
+    dropouts.follow_sessions([7], 10 + MISSED_S)
+    assert not dropouts.has_lost_session(10 + MISSED_S)
+
+
+def election(*reports):
+    world = a_world("a b c", WEB, me=FIRST)
+    health = cluster_health(USUAL, dict(zip(USUAL, reports, strict=True)))
+    return decide(WEB, replace(world, cluster=replace(world.cluster, health=health)))
+
+
+@pytest.mark.parametrize(
+    ("reports", "ranking"),
+    [
+        pytest.param((LATER, EARLIER, SETTLED), (THIRD, SECOND, FIRST), id="by the end of the wait"),
+        pytest.param((RECOVERING, BOOTING, LATER), (THIRD, SECOND, FIRST), id="ahead of any fault"),
+        pytest.param((WAIVED, SETTLED, SETTLED), USUAL, id="waived"),
+        pytest.param((BOOTING, WAIVED, BOOTING), USUAL, id="all were away"),
+        pytest.param((LATER, SETTLED, HealthReport(rules=Rules.STOPPING)), USUAL, id="beside 0.11"),
+        pytest.param((LATER, SETTLED, None), USUAL, id="beside MetalLB"),
+    ],
+)
+def test_the_delay_only_breaks_ties(reports, ranking):
+    assert election(*reports).ranking == ranking
+
+
+@pytest.mark.parametrize(("stopping", "winner"), [(Stopping.REPLACED, FIRST), (Stopping.MAY_SHUT_DOWN, SECOND)])
+def test_a_replacement_of_a_speaker_has_not_booted(stopping, winner):
+    stand_in = replace(SETTLED, stands_in_for=(FIRST, replace(SETTLED, stopping=stopping)))
+    assert election(BOOTING, stand_in, SETTLED).winner == winner
+
+
+def test_a_waiting_node_says_why_and_is_not_unhealthy():
+    decision = election(EARLIER, SETTLED, SETTLED)
+    assert decision.reason is Reason.LOST_ELECTION
+    assert decision.detail.startswith("preempt delay after a boot")
+
+
+def test_only_one_start_after_a_boot_is_the_first(tmp_path):
+    marker = tmp_path / "started"
+    assert claim_first_start(200, marker)
+    assert not claim_first_start(200, marker)
+    before_the_boot = time.time() - 300
+    os.utime(marker, (before_the_boot, before_the_boot))
+    assert claim_first_start(200, marker)
+    assert claim_first_start(200, tmp_path / "missing" / "started")
