@@ -96,8 +96,9 @@ test: set-up-core  ## lint, unit and property tests, short simulations, and the 
 test-system: set-up-tests  ### containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test (lint, unit tests, the main job), make test-all (everything)' $(SYSTEM_JOBS)
 
-simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first
-	@$(PYTHON) -m tests.simulation.cluster search $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(SEED),--seed=$(SEED))
+simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first, COMPARE_HEALTH=1
+	@$(PYTHON) -m tests.simulation.cluster search $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(SEED),--seed=$(SEED)) \
+		$(if $(COMPARE_HEALTH),--compare-health)
 
 loss-budget: set-up-python  ### compare the losses of a fixed set of simulated stories with their baseline; needs no root
 	@$(PYTHON) -m tests.simulation.cluster budget

@@ -68,6 +68,8 @@ class Replies:
     answered: dict[Syn, bytes] = field(default_factory=dict)
     macs: dict[IPAddress, bytes] = field(default_factory=dict)
     receiving: set[InterfaceName] = field(default_factory=set)
+    repeated: list[IPAddress] = field(default_factory=list)
+    """An entry for each further ARP or NDP reply of a host, which belongs to an earlier round."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,13 +12,15 @@ import msgspec
 import yaml
 
 from tests.simulation.cluster import budget as loss_budget
+from tests.simulation.cluster.health_comparison import WITHOUT_HEALTH
 from tests.simulation.cluster.search import Search, cores, shrink_and_save
 from tests.simulation.cluster.shrink import LARGEST_LOSS
-from tests.support.simulated_cluster import generate, report, story
+from tests.support.simulated_cluster import bad_links, generate, report, story
 from tests.support.simulated_cluster.run import run_story
 from tests.support.simulated_cluster.story import Story
 
 FOLDER = Path("build/stories")
+KINDS = (*generate.KINDS, bad_links.KIND)
 SEEDS_MAX = 10**6
 
 
@@ -36,10 +38,12 @@ def parser() -> argparse.ArgumentParser:
     searching.add_argument("--stories", type=int, help="stop after this many stories")
     searching.add_argument("--seed", type=int, help="the first seed (default: a random one)")
     searching.add_argument("--event", action="append", default=[], help="only stories with this event, or another one given")
-    searching.add_argument("--kind", choices=generate.KINDS, help="only stories of this kind (default: both in turn)")
+    searching.add_argument("--kind", choices=KINDS, help="only stories of this kind (default: all in turn)")
+    searching.add_argument("--compare-health", action="store_true", help="also play each story without node health")
     searching.add_argument("--no-shrink", action="store_true", help="only list the seeds that fail")
     showing = command(show)
     showing.add_argument("--logs", action="store_true", help="include the daemons' logs in the timeline")
+    showing.add_argument("--no-health", action="store_true", help="run the speakers without node health")
     shrinking = command(shrink)
     comparing = command(budget)
     comparing.add_argument("stories", nargs="*", help="only these, by their names in the baseline")
@@ -61,17 +65,24 @@ def search(options: argparse.Namespace) -> int:
     wanted = tuple(events[name] for name in options.event) or story.Event
     first = secrets.randbelow(10**9) if options.seed is None else options.seed
     sys.stdout.write(f"Seeds from {first}, {options.jobs} at a time, for at most {options.minutes:g} minutes.\n")
-    kinds = [options.kind] if options.kind else generate.KINDS
+    kinds = [options.kind] if options.kind else KINDS
     drawn = (generate.by_name(f"{kind}/{seed}", options.nodes) for seed in range(first, first + SEEDS_MAX) for kind in kinds)
     stories = (each for each in drawn if any(isinstance(event, wanted) for event in each.events))
-    run = Search(islice(stories, options.stories), 60 * options.minutes, options.jobs, FOLDER, shrinks=not options.no_shrink)
+    run = Search(
+        islice(stories, options.stories),
+        60 * options.minutes,
+        options.jobs,
+        FOLDER,
+        shrinks=not options.no_shrink,
+        compares_health=options.compare_health,
+    )
     return int(bool(run.run()))
 
 
 def show(options: argparse.Namespace) -> int:
     """Run one story, and print its timeline."""
     told = _story(options)
-    outcome = run_story(told)
+    outcome = run_story(told, WITHOUT_HEALTH if options.no_health else ())
     name = f"{options.story} --nodes {options.nodes}" if options.nodes else options.story
     sys.stdout.write(report.describe(told, outcome, name, logs=options.logs) + "\n")
     return int(bool(outcome.findings))

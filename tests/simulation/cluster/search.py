@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from tests.simulation.cluster import health_comparison
 from tests.simulation.cluster.shrink import shrink
 from tests.support.simulated_cluster import report, story
 from tests.support.simulated_cluster.generate import name_of
@@ -36,6 +37,7 @@ class Search:
     jobs: int
     folder: Path
     shrinks: bool = True
+    compares_health: bool = False
 
     def run(self) -> dict[str, list[str]]:
         """Return the names of the stories that show each symptom."""
@@ -48,7 +50,7 @@ class Search:
             while True:
                 has_time = time.monotonic() - began_at < self.seconds
                 while has_time and len(running) < self.jobs and (fresh := next(self.stories, None)):
-                    running.add(workers.submit(_judge, fresh))
+                    running.add(workers.submit(_judge, fresh, compares_health=self.compares_health))
                 if not running:
                     break
                 done, running = wait(running, PROGRESS_S, FIRST_COMPLETED)
@@ -84,14 +86,17 @@ def shrink_and_save(failing: Story, symptom: str, folder: Path) -> str:
     return report.describe(shrunk, run_story(shrunk), path) + "\n"
 
 
-def _judge(fresh: Story) -> _Judged:
+def _judge(fresh: Story, *, compares_health: bool) -> _Judged:
     try:
-        symptoms = list(run_story(fresh).findings)
+        outcome = run_story(fresh)
+        if compares_health:
+            for harm in health_comparison.harms(fresh, outcome):
+                _say(f"{name_of(fresh)}: {harm}")
     except (Exception, SystemExit) as error:
         error.add_note(f"in the story {name_of(fresh)}")
         raise
     gc.collect()
-    return _Judged(fresh, symptoms)
+    return _Judged(fresh, list(outcome.findings))
 
 
 def _say(text: str) -> None:

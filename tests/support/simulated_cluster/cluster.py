@@ -21,7 +21,7 @@ from tests.support.simulated_cluster.gossip import Gossip
 from tests.support.simulated_cluster.ingress import IngressContainer
 from tests.support.simulated_cluster.kube_proxy import KubeProxy
 from tests.support.simulated_cluster.kubelet import Kubelet
-from tests.support.simulated_cluster.node import Node
+from tests.support.simulated_cluster.node import LINK_DELAY_S, Node
 from tests.support.simulated_cluster.packet_path import PacketPath
 from tests.support.simulated_cluster.plan import FIRST, INGRESS, SECOND, Document, Network
 from tests.support.simulated_cluster.pods import SPEAKER, SYSTEM, Container, Pod
@@ -77,6 +77,11 @@ class Cluster:
             self.nodes[name] = Node(world, name, (FIRST, SECOND) if name in layout.second_network else (FIRST,))
             if not layout.gateway:
                 self.nodes[name].gateways = ()
+            self.nodes[name].drops_addresses = layout.drops_addresses
+        for name in layout.delayed:
+            self.nodes[name].delay_s = LINK_DELAY_S
+        for name in layout.in_use:
+            world.spawn(self.nodes[name].receive_bursts())
         nodes = list(self.nodes.values())
         self.switch = Switch(world, nodes)
         self.stacked = StackedControlPlane(world, self.switch, self.nodes, layout) if layout.control_plane else None

@@ -18,6 +18,7 @@ from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import DRAIN_AFTER_S, SECOND
 from tests.support.simulated_cluster.pods import SPEAKER, Pod
 from tests.support.simulated_cluster.story import Event
+from tests.support.simulated_cluster.switch import Host
 from tests.support.simulated_cluster.world import Process
 
 STARVED_BEFORE_S: Final = 5.0
@@ -265,8 +266,15 @@ class Player:
         some = [self._nodes[name] for name in names]
         others = [node for node in self._nodes.values() if node not in some]
         if from_outsiders:
-            others += switch.outsiders.values()
+            some = self._behind_uplink(names)
+            others += [host for host in switch.outsiders.values() if host not in some]
         return switch.cut(some, others)
+
+    def _behind_uplink(self, names: Collection[str]) -> list[Host]:
+        behind: list[Host] = [self._nodes[name] for name in names]
+        if self._cluster.layout.gateway_behind_uplink:
+            behind.append(self._cluster.switch.outsiders["r1"])
+        return behind
 
     @_play.register
     async def _flap_uplink(self, event: story.FlapUplink) -> None:
@@ -324,7 +332,7 @@ class Player:
 
     @_play.register
     async def _lose_on_uplink(self, event: story.LoseOnUplink) -> None:
-        behind = [self._nodes[name] for name in event.nodes]
+        behind = self._behind_uplink(event.nodes)
 
         def set_loss(share: float) -> None:
             for node in behind:

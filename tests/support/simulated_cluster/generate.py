@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from tests.support.losses.allowed_losses import HEAVY_LOSS, MODERATE_LOSS, Backends
 from tests.support.losses.setups import IP_USERS
-from tests.support.simulated_cluster import plan, story
+from tests.support.simulated_cluster import bad_links, plan, story
 from tests.support.simulated_cluster.story import Event, Ip, Layout, Story
 
 BGP_MODES: Final = ("bgp", "bgp-graceful", "bgp-bfd", "bgp-graceful-bfd")
@@ -94,16 +94,21 @@ def _perhaps_harmless(event: Event, layout: Layout, chance: random.Random) -> Ev
 
 
 def name_of(generated: Story) -> str:
+    if generated.about == bad_links.ABOUT:
+        return f"{bad_links.KIND}/{generated.seed}"
     return f"{'sequential' if generated.sequential else 'overlapping'}/{generated.seed}"
 
 
 def by_name(name: str, nodes: int = 0) -> Story | None:
     """Return a story such as `sequential/17`, or `overlapping/17/default` with that install. `17` is `overlapping/17`."""
-    match = re.fullmatch(r"(?:(sequential|overlapping)/)?(\d+)(?:/(default|recommended))?", name)
+    match = re.fullmatch(r"(?:(sequential|overlapping|links)/)?(\d+)(?:/(default|recommended))?", name)
     if match is None:
         return None
     kind, seed, install = match.groups()
-    generated = generate(int(seed), nodes, sequential=kind == "sequential")
+    if kind == bad_links.KIND:
+        generated = bad_links.generate(int(seed), nodes)
+    else:
+        generated = generate(int(seed), nodes, sequential=kind == "sequential")
     if install is None:
         return generated
     return replace(generated, layout=replace(generated.layout, recommended=install == "recommended"))

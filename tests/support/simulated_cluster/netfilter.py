@@ -241,14 +241,19 @@ class Links:
 
     async def run(self, listener: LinkListener, _log: object) -> None:
         node = self._node
-        addresses = {index_of(network): self._addresses(network) for network in node.networks}
-        listener.set_addresses(addresses, frozenset(), frozenset())
+        self._report_addresses(listener)
         gateways = (*node.gateways, *node.quirks.more_gateways)
         listener.set_gateways(frozenset((index_of(FIRST), gateway) for gateway in gateways))
         while True:
             without_carrier = list(node.without_carrier)
             listener.set_links({index_of(network): self._link(network) for network in node.networks})
+            if node.drops_addresses:
+                self._report_addresses(listener)
             await self._world.until(lambda reported=without_carrier: node.without_carrier != reported)
+
+    def _report_addresses(self, listener: LinkListener) -> None:
+        addresses = {index_of(network): self._addresses(network) for network in self._node.networks}
+        listener.set_addresses(addresses, frozenset(), frozenset())
 
     def _link(self, network: Network) -> Link:
         has_carrier = network not in self._node.without_carrier
@@ -257,4 +262,6 @@ class Links:
     def _addresses(self, network: Network) -> tuple[object, ...]:
         name = self._node.name
         link_local = f"fe80::{network.number}:{self._node.number}/64"
+        if self._node.drops_addresses and network in self._node.without_carrier:
+            return (ip_interface(link_local),)
         return tuple(map(ip_interface, (f"{network.address(name, 4)}/24", f"{network.address(name, 6)}/64", link_local)))

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
     from tests.support.simulated_cluster.kubelet import Kubelet
     from tests.support.simulated_cluster.pods import Pod
 
+LINK_DELAY_S = 0.08
+BURST_BYTES = 1_500_000
+BURST_INTERVAL_S = 2
+
 
 @dataclass(eq=False, slots=True)
 class Tracked:
@@ -77,6 +81,7 @@ class Node(Host):
         self.booted_at = -math.inf
         """A story begins on hosts that have run for long."""
         self.without_carrier: list[Network] = []
+        self.drops_addresses = False
         self.gateways = (FIRST.address("r1", 4), FIRST.address("r1", 6))
         self.tables: dict[str, Table] = {}
         """The speaker's nftables tables, by family."""
@@ -125,6 +130,12 @@ class Node(Host):
             await asyncio.sleep(wait_s)
             process.resume()
             await asyncio.sleep(wait_s / 10)
+
+    async def receive_bursts(self) -> None:
+        """Count the traffic of a video stream on the node's link."""
+        while True:
+            await asyncio.sleep(BURST_INTERVAL_S)
+            self.received_bytes += BURST_BYTES
 
     def pause(self) -> None:
         self.paused = True

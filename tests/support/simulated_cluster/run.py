@@ -24,10 +24,10 @@ BOOTED_AT: Final = 1000.0
 """The daemons take the time 0 for "never"."""
 
 
-def run_story(story: Story) -> Outcome:
+def run_story(story: Story, flags: Sequence[str] = ()) -> Outcome:
     """Run a story to its end. The findings say where it violates the promise."""
     play = Stage.play_in_sequence if story.sequential else Stage.play_overlapping
-    return run_script(story.layout, partial(play, events=story.events), seed=story.seed)
+    return run_script(story.layout, partial(play, events=story.events), seed=story.seed, flags=flags)
 
 
 def run_script(

@@ -164,12 +164,21 @@ class DataPathProbes:
         host, network = switch.port_of(probe.address)
         is_exchanged = switch.passes(self._place.node, host, network) and not switch.loses_exchange(self._place.node, host)
         if is_exchanged and host.answers_arp(self._place.node):
-            self._replies.macs[probe.address] = host.macs[network]
+            round_trip_s = 2 * max(self._place.node.delay_s, host.delay_s)
+            if round_trip_s:
+                self._place.process.after(round_trip_s, self._resolved, probe.address, host.macs[network])
+            else:
+                self._resolved(probe.address, host.macs[network])
             return True
         is_deaf = self._place.node.receive_loss == 1
         if switch.passes(switch.outsiders["client"], self._place.node, network) and not is_deaf:
             self._replies.receiving.add(network.interface)
         return False
+
+    def _resolved(self, address: IPAddress, mac: bytes) -> None:
+        if address in self._replies.macs:
+            self._replies.repeated.append(address)
+        self._replies.macs[address] = mac
 
     def _send_trace(self, probe: Trace) -> None:
         switch = self._place.switch

@@ -67,6 +67,14 @@ class Layout(_Data, frozen=True, kw_only=True):
     """The nodes of a stacked control plane. The first leads kube-controller-manager. Without any, it runs on a host that never fails."""
     watched: str = ""
     """One of those nodes. Until the first of them fails, all connections go to its API server, and otherwise to a random one."""
+    drops_addresses: bool = False
+    """Whether an interface loses its addresses with its carrier, as with systemd-networkd."""
+    delayed: tuple[str, ...] = ()
+    """The nodes whose link delays memberlist, pings, ARP and NDP."""
+    in_use: tuple[str, ...] = ()
+    """The nodes with bursts of other traffic."""
+    gateway_behind_uplink: bool = False
+    """Whether r1 is with the nodes behind an uplink that fails, like a router VM. The clients are always on the other side."""
 
     def __post_init__(self) -> None:
         present = [name for name in self.node_names if name not in self.absent]
