@@ -46,6 +46,15 @@ def own_loss(share: float) -> Impairment:
     return Impairment(detail, _CHECK_OWN_LINK, ranks_last=True)
 
 
+def ambiguous_loss(share: float, lossy: Sequence[str], well: Sequence[str]) -> Impairment:
+    """Return the impairment for packet loss without a healthy majority. The clients may be on either side."""
+    return Impairment(
+        f"its gateway or BGP router leaves about {100 * share:.0f} % of the requests of {join_limited(lossy, 5)} unanswered, "
+        f"and answers {join_limited(well, 5)}; no IP moves, because the clients may be on either side of the bad link",
+        "Check the link between the two sides. To move the IPs, run `lbctl maintenance start NODE` for each node that clients reach through it.",
+    )
+
+
 def unlocated_loss(share: float, targets: Sequence[str]) -> Impairment:
     """Describe the loss of memberlist's pings."""
     measured = f"{100 * share:.0f} % of its pings to {join_limited(targets, 3)} get no reply"

@@ -46,11 +46,11 @@ class LinkQuery(msgspec.Struct, frozen=True, tag="link-query/v1"):
 
 
 class LinkReport(msgspec.Struct, frozen=True, tag="link-report/v1"):
-    """The reply to a LinkQuery: the sender's loss counts by router, and for how long its carrier and replies have lasted."""
+    """A node's loss counts by router, and for how long it has had carrier. Only release 0.11 reads `answered_s`."""
 
     tallies: dict[str, Tally]
     carrier_s: float
-    answered_s: float
+    answered_s: float = 0.0
 
 
 class Interface(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from config.model import InterfaceAddress, InterfaceName, NodeName
 from memberlist import effects
 from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
-from speaker.decide.health import UNRELIABLE_LINK
+from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
 from speaker.decide.promises import ANSWER_S
 from speaker.decide.world import Link, World
 from speaker.health import impairments, witnesses
@@ -21,15 +21,14 @@ from speaker.health.flapping import Flaps, FlapState
 from speaker.health.impairments import Impairment, ImpairmentKind
 from speaker.health.local import is_live
 from speaker.health.messages import LinkQuery, LinkReport, Message
-from speaker.health.own_link import OwnLink, WitnessPace
+from speaker.health.own_link import OwnLink
 from speaker.health.ping_loss import PingLoss
+from speaker.health.tally import Loss
 from speaker.health.witness_requests import WitnessRequests
 
 STARVATION_LASTS_S: Final = 15.0
 """memberlist repeats its event sooner than this, for as long as it holds."""
-COMPARED_NODES: Final = 4
-RETURN_S: Final = 1.0
-"""After an outage, the members may be back this long before a witness has answered."""
+COMPARED_NODES: Final = 8
 
 
 class Reliability:
@@ -52,7 +51,6 @@ class Reliability:
         self._own_link = OwnLink(self._loop.time())
         self.requests = WitnessRequests(self._own_link, self._membership.peers, open_sockets, self._update)
         self._memberlist_link: InterfaceName | None = None
-        self._regained_at = -math.inf
 
         # What memberlist shows is only reported.
         self._ping_loss = PingLoss()
@@ -73,8 +71,7 @@ class Reliability:
     @property
     def router_is_silent(self) -> bool:
         """Whether the witnesses are being asked, and none answers."""
-        is_asking = self._own_link.pace(self._loop.time()) is not WitnessPace.RESTING
-        return is_asking and self._own_link.router_is_silent
+        return self._own_link.log.is_silent
 
     def follow(self, world: World, own: Mapping[InterfaceAddress, Link]) -> None:
         """Update the routers to probe and the carrier state from a snapshot. `own` has this node's address in each subnet."""
@@ -120,7 +117,6 @@ class Reliability:
 
     def _regained_member(self, now: float) -> None:
         self._own_link.start_watching(now)
-        self._regained_at = now
         if self._alone_since is not None and now - self._alone_since > ANSWER_S:
             self._lost_contacts.outage_ended(self._alone_since, now)
         self._alone_since = None
@@ -137,21 +133,27 @@ class Reliability:
         self._update()
 
     def _nodes_to_compare_with(self) -> list[NodeName]:
-        """Return a few members. Nodes with similar names often share a rack or a host, so they are far apart in the list."""
+        """Return some members on the routers' subnet. They are far apart in the list, as similar names often share a rack."""
         others = sorted(self._membership.peers.members)
+        others = list(filter(self._shares_a_router, others)) or others
         step = max(1, math.ceil(len(others) / COMPARED_NODES))
         return others[::step]
+
+    def _shares_a_router(self, node: NodeName) -> bool:
+        addresses = self._exchange.speakers.health.get(node, NodeHealth()).addresses
+        return any(witness.source in address.network for witness in self.requests.witnesses for address in addresses)
 
     # The result
 
     def _update(self) -> None:
         now = self._loop.time()
         own_link = self._own_link
-        own_link.update(now, silence_counts=self._silence_counts(now))
+        own_link.update(now)
         self._forget_explained_trouble(now)
         self._lost_contacts.update(now)
         if query := own_link.take_query(now):
-            for node in self._nodes_to_compare_with():
+            own_link.compared_nodes = self._nodes_to_compare_with()
+            for node in own_link.compared_nodes:
                 self._exchange.send(node, query)
         self.requests.follow_pace(now)
 
@@ -165,16 +167,6 @@ class Reliability:
             self._on_change()
         for listener in self.listeners:
             listener()
-
-    def _silence_counts(self, now: float) -> bool:
-        """Return whether unanswered requests to the routers count as an outage of this node's link.
-
-        A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
-        """
-        peers = self._membership.peers
-        has_silent_members = bool(peers.members) and self._membership.is_cut_off(now)
-        was_missing_members = peers.misses_members() or now < self._regained_at + RETURN_S
-        return was_missing_members and not has_silent_members
 
     def _forget_explained_trouble(self, now: float) -> None:
         """Discard ping losses and lost contacts that have a known cause.
@@ -192,8 +184,11 @@ class Reliability:
         proven = {}
         if self._own_link.is_flapping:
             proven[ImpairmentKind.LINK_FLAPPING] = impairments.OWN_FLAPPING
-        if self._own_link.lost_share is not None:
-            proven[ImpairmentKind.PACKET_LOSS] = impairments.own_loss(self._own_link.lost_share)
+        match self._own_link.loss:
+            case Loss(share, is_minority=True):
+                proven[ImpairmentKind.PACKET_LOSS] = impairments.own_loss(share)
+            case Loss(share, lossy, well):
+                proven[ImpairmentKind.PACKET_LOSS] = impairments.ambiguous_loss(share, [self._exchange.me, *lossy], well)
         return proven
 
     def _suspicions(self, now: float) -> dict[ImpairmentKind, Impairment]:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
+
+from config.model import NodeName
 
 TOLERATED: Final = 0.04
 """The share of round trips that a link may lose. That is 2 % of the packets in each direction."""
 _WORSE_FACTOR: Final = 4
 _EVIDENCE: Final = 9.0
 """The log-likelihood ratio that rules out chance. About one comparison in 100,000 reaches it without a cause."""
+_EVIDENCE_OF_ONE: Final = 6.0
+"""The same for each single node of the majority, which otherwise may only have been lucky so far."""
 
 
 class Tally(msgspec.Struct, frozen=True, array_like=True):
@@ -29,6 +33,15 @@ class Tally(msgspec.Struct, frozen=True, array_like=True):
     def share(self) -> float:
         """The share that was lost."""
         return self.lost / (self.answered + self.lost) if self.lost else 0.0
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """This node's packet loss, and the other nodes on either side of the bad link. Only a minority gives up its IPs."""
+
+    share: float
+    lossy: list[NodeName]
+    well: list[NodeName]
+    is_minority: bool
 
 
 def total(tallies: Iterable[Tally]) -> Tally:
@@ -49,8 +62,27 @@ def is_clearly_worse(own: Tally, others: Iterable[Tally]) -> bool:
     if own.share <= TOLERATED or _log_likelihood_ratio(own, TOLERATED) < _EVIDENCE:
         return False
     control = total(other for other in others if _WORSE_FACTOR * other.share <= own.share)
-    common_share = total((own, control)).share
-    return _log_likelihood_ratio(own, common_share) + _log_likelihood_ratio(control, common_share) >= _EVIDENCE
+    return _difference(own, control) >= _EVIDENCE
+
+
+def compare(own: Tally, others: Mapping[NodeName, Tally]) -> Loss | None:
+    """Return which nodes share this one's loss; None until it is clear whether a majority is well."""
+    if not is_clearly_worse(own, others.values()):
+        return None
+    lossy = [node for node, other in others.items() if _WORSE_FACTOR * other.share > own.share]
+    well = [node for node, other in others.items() if node not in lossy and _difference(own, other) >= _EVIDENCE_OF_ONE]
+    majority = (1 + len(others)) // 2 + 1
+    if len(well) >= majority:
+        return Loss(own.share, lossy, well, is_minority=True)
+    if well and len(others) - len(lossy) < majority:
+        return Loss(own.share, lossy, well, is_minority=False)
+    return None
+
+
+def _difference(own: Tally, other: Tally) -> float:
+    """Return the evidence that two tallies differ by more than chance."""
+    common_share = total((own, other)).share
+    return _log_likelihood_ratio(own, common_share) + _log_likelihood_ratio(other, common_share)
 
 
 def _log_likelihood_ratio(tally: Tally, expected_share: float) -> float:

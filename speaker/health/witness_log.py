@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
 from config.model import IPAddress
 from speaker.decide.promises import PAUSE_S
@@ -16,11 +17,10 @@ from speaker.health.tally import Tally, total
 KEPT_S: Final = 60.0
 CLEAN_S: Final = 15.0
 """After this time without a lost request, the loss is over."""
-_MISSES_OF_A_BREAK: Final = 4
-"""Fewer unanswered requests in a row may be for one dead witness, and bad luck with another."""
 
 
-class _Result(NamedTuple):
+@dataclass(slots=True)
+class _Result:
     at: float
     witness: IPAddress
     tally: Tally
@@ -34,23 +34,13 @@ class WitnessLog:
     """
 
     def __init__(self) -> None:
-        self.answered_since = math.inf
-        """Since when the witnesses have answered without a break."""
-        self._misses = 0
+        self.is_silent = False
+        """Whether all witnesses have been silent for longer than a pause."""
         self._first_miss_at = math.inf
-        self._last_miss_at = -math.inf
         self._answering: set[IPAddress] = set()
         self._results: deque[_Result] = deque()
         self._first_loss_at = -math.inf
         self._last_loss_at = -math.inf
-
-    @property
-    def silent_since(self) -> float | None:
-        """When the present outage began: all witnesses have been silent for longer than a pause."""
-        outlasts_pause = self._last_miss_at - self._first_miss_at > PAUSE_S
-        if outlasts_pause and self._misses >= _MISSES_OF_A_BREAK:
-            return self._first_miss_at
-        return None
 
     def record(self, witness: IPAddress, at: float, *, answered: bool, counts_loss: bool, busy: bool) -> None:
         """Record whether a router has answered a request, and update the loss and outage counts."""
@@ -58,16 +48,24 @@ class WitnessLog:
             self._count(witness, at, answered=answered, busy=busy)
         if answered:
             self._answering.add(witness)
-            self._misses = 0
             self._first_miss_at = math.inf
-            self.answered_since = min(self.answered_since, at)
-            return
-        self._answering.discard(witness)
-        self._misses += 1
-        self._first_miss_at = min(self._first_miss_at, at)
-        self._last_miss_at = at
-        if self._misses >= _MISSES_OF_A_BREAK:
-            self.answered_since = math.inf
+        else:
+            self._answering.discard(witness)
+            self._first_miss_at = min(self._first_miss_at, at)
+        self.is_silent = at - self._first_miss_at > PAUSE_S
+
+    def record_late_answer(self, witness: IPAddress) -> None:
+        """Take back the last loss. ARP does not say which request an answer belongs to."""
+        for result in reversed(self._results):
+            if result.witness == witness and result.tally.lost:
+                result.tally = Tally(answered=1)
+                return
+
+    def interrupt(self) -> None:
+        """Record that the requests stop. The time until the next one proves nothing."""
+        self.is_silent = False
+        self._first_miss_at = math.inf
+        self._answering.clear()
 
     def _count(self, witness: IPAddress, at: float, *, answered: bool, busy: bool) -> None:
         self._results.append(_Result(at, witness, Tally(answered=1) if answered else Tally(lost=1), busy))

@@ -60,8 +60,11 @@ class WitnessRequests:
                     logged_error = str(error)
                     get_logger("health").info("witnesses_not_asked", error=logged_error)
                 await asyncio.sleep(RETRY_S)
+            self._own_link.log.interrupt()
+            self._on_round()
 
     async def _ask_until_resting(self, sockets: DataPathSockets) -> None:
+        log = self._own_link.log
         macs: dict[IPAddress, bytes] = {}
         loads: defaultdict[InterfaceName, LinkLoad] = defaultdict(LinkLoad)
         while asked := self.witnesses:
@@ -75,11 +78,14 @@ class WitnessRequests:
             # After a miss, the request is a broadcast: the router may have another MAC address now.
             sockets.send([_request(witness, macs.get(witness.address)) for witness in asked])
             await asyncio.sleep(self._interval_s(pace))
-            macs = sockets.collect().macs
+            replies = sockets.collect()
+            macs = replies.macs
 
-            for witness in asked:
-                busy = sent_at < loads[witness.link.name].busy_until
-                self._own_link.asked(witness.address, sent_at, pace, answered=witness.address in macs, busy=busy)
+            for address, link, _ in asked:
+                busy = loads[link.name].is_busy
+                log.record(address, sent_at, answered=address in macs, counts_loss=pace is WitnessPace.COUNTING, busy=busy)
+            for address in replies.repeated:
+                log.record_late_answer(address)
             self._on_round()
 
     def _interval_s(self, pace: WitnessPace) -> float:

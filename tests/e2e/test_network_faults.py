@@ -79,18 +79,17 @@ def test_doctor_names_rp_filter_and_lost_carrier(lab: Lab) -> None:
             lab.user.delete_documents(config)
 
 
-async def test_doctor_blames_the_two_nodes_behind_a_lossy_uplink(lab: Lab) -> None:
-    def blamed() -> set[str]:
+async def test_doctor_names_both_sides_of_a_lossy_uplink(lab: Lab) -> None:
+    def names_both_sides() -> bool:
         findings = [finding["finding"] for finding in doctor(lab) if finding["code"] == "LB180"]
-        return {node for node in ALL for text in findings if text.startswith(f"Node {node}:")}
+        return any("of n2, n3 unanswered, and answers n1; no IP moves" in text for text in findings)
 
     async with a_stage(lab, "web") as stage:
         await stage.settled_owner(f"{NAMESPACE}/web")
         stage.set_gateway(present=True)
         try:
             with events.lose_on_uplink(stage, ["n2", "n3"], 0.15):
-                await until(lambda: asyncio.to_thread(lambda: blamed() == {"n2", "n3"}), "findings about n2 and n3")
-                assert await stage.settled_owner(f"{NAMESPACE}/web") == "n1"
+                await until(lambda: asyncio.to_thread(names_both_sides), "a finding about both sides")
         finally:
             stage.set_gateway(present=False)
         await stage.until_healthy()

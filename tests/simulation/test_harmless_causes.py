@@ -46,14 +46,13 @@ TWO_PAUSES_MARGIN_S = 1.5
 
 @dataclass(frozen=True)
 class Cause:
-    """`faulty` has the nodes that really have a fault, and must be blamed.
+    """A harmless cause, and the IPs that it must not harm.
 
     `margin_s` is how much more may be lost than without node health. One request of a new client stands for 0.4 s.
     """
 
     play: Callable[[Controls], Awaitable[None]]
     ips: tuple[story.Ip, ...] = (N1_IP, ROUTED_IP)
-    faulty: tuple[str, ...] = ()
     margin_s: float = 0.5
 
 
@@ -191,10 +190,8 @@ CAUSES = {
     "mute-gateway": Cause(gateway(mute)),
     "one-rate-limit": Cause(gateway(one_rate_limit)),
     "rate-limit-per-node": Cause(gateway(rate_limit_per_node)),
-    "lossy-uplink": Cause(events(story.LoseOnUplink(nodes=BEHIND_UPLINK, seconds=30, share=0.15)), (N1_IP,), BEHIND_UPLINK),
-    "flapping-uplink": Cause(
-        events(story.FlapUplink(nodes=BEHIND_UPLINK, times=2, down_s=UPLINK_DOWN_S, up_s=5)), (N1_IP,), BEHIND_UPLINK
-    ),
+    "lossy-uplink": Cause(events(story.LoseOnUplink(nodes=BEHIND_UPLINK, seconds=30, share=0.15)), (N1_IP,)),
+    "flapping-uplink": Cause(events(story.FlapUplink(nodes=BEHIND_UPLINK, times=2, down_s=UPLINK_DOWN_S, up_s=5)), (N1_IP,)),
 }
 FURTHER_CAUSES = {
     "two-pauses": Cause(events(PAUSE, PAUSE), (N1_IP, CLUSTER_IP, ROUTED_IP), margin_s=TWO_PAUSES_MARGIN_S),
@@ -244,7 +241,7 @@ def test_a_harmless_cause_does_no_harm(name, recommended, seed):
     outcome = simulate(cause, seed, recommended=recommended)
     timeline = report.timeline(outcome.timeline)
     assert list(outcome.findings) == [], timeline
-    assert blamed_nodes(outcome) == set(cause.faulty), timeline
+    assert blamed_nodes(outcome) == set(), timeline
     assert "pods_marked_not_ready" not in timeline
     assert outcome.breaks == [], timeline
     if not outcome.failures:

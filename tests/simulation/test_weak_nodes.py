@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.marks import LONG, system
+from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
@@ -18,7 +19,7 @@ SIZES = [2, 3, 5] if LONG or len(SEEDS) > 1 else [2, 3]
 both_installs = pytest.mark.parametrize("recommended", [False, True], ids=["default", "recommended"])
 
 
-def simulate(script, nodes=3, *, recommended=False, gateway=True):
+def simulate(script, nodes=3, *, recommended=False, **site):
     """Run a script once every node announces one IP."""
 
     async def with_owners(controls):
@@ -26,7 +27,7 @@ def simulate(script, nodes=3, *, recommended=False, gateway=True):
         await owners.settle(6 + controls.chance.random())
         await script(controls, owners)
 
-    layout = replace(layout_with_homes(nodes, recommended=recommended), gateway=gateway)
+    layout = replace(layout_with_homes(nodes, recommended=recommended), **site)
     for seed in SEEDS:
         run(layout, with_owners, seed=seed)
 
@@ -154,9 +155,10 @@ def test_a_flapping_link_causes_two_failovers(size, times, up_s, carrier, recomm
         for moves in await moves_during_flaps(times - 1):
             assert moves == [False]
         assert owners.homes_left() == {"n1"}
-        assert ever_ranked_last(controls) == {"n1"}
+        assert ever_ranked_last(controls) == (set() if carrier else {"n1"})
         assert logged(controls, "node_impaired reason=LinkFlapping") == {"n1"}
-        await asyncio.sleep(25)
+        await controls.wait_for(lambda: logged(controls, "preempt_delay_ended"))
+        await asyncio.sleep(2)
         assert owners.current == owners.home
 
     simulate(script, size, recommended=recommended)
@@ -190,22 +192,23 @@ def test_after_an_outage_the_last_survivor_keeps_its_ips_without_an_api_server(r
     simulate(script, recommended=recommended)
 
 
-def test_without_a_witness_flapping_with_carrier_is_only_reported():
+@pytest.mark.parametrize("gateway", [False, True])
+def test_with_two_nodes_flapping_with_carrier_is_only_reported(gateway):
     async def script(controls, _):
         await flap(controls, controls.node("n1"), times=3, up_s=5, carrier=True)
         assert logged(controls, "node_impaired reason=LinkFlapping") == {"n1", "n2"}
         assert ever_ranked_last(controls) == set()
-
-    simulate(script, 2, gateway=False)
-
-
-@pytest.mark.parametrize(("carrier", "gateway"), [(False, False), (True, True)], ids=["lost carrier", "a silent witness"])
-def test_one_kind_of_evidence_shows_which_of_two_nodes_flaps(carrier, gateway):
-    async def script(controls, _):
-        await flap(controls, controls.node("n1"), times=2, up_s=5, carrier=carrier)
-        assert ever_ranked_last(controls) == {"n1"}
+        assert logged(controls, "preempt_delay") == set()
 
     simulate(script, 2, gateway=gateway)
+
+
+def test_lost_carrier_shows_which_of_two_nodes_flaps():
+    async def script(controls, _):
+        await flap(controls, controls.node("n1"), times=2, up_s=5)
+        assert ever_ranked_last(controls) == {"n1"}
+
+    simulate(script, 2, gateway=False)
 
 
 @pytest.mark.parametrize(("networks", "expected"), [((FIRST, SECOND), {"n1"}), ((FIRST,), set())], ids=["both", "memberlist's"])
@@ -261,11 +264,22 @@ def test_a_flapping_switch_is_no_nodes_fault(size, recommended):
     simulate(script, size, recommended=recommended)
 
 
+def test_a_flapping_switch_blames_no_node_that_drops_its_addresses():
+    async def script(controls, owners):
+        await controls.stage.play(story.Reboot(node="n2", seconds=10))  # It makes n1 ask the gateway.
+        await asyncio.sleep(90)
+        await asyncio.gather(*(flap(controls, node, times=2, up_s=20) for node in controls.nodes))
+        assert ever_ranked_last(controls) == set()
+        assert owners.current == owners.home
+
+    simulate(script, 2, drops_addresses=True)
+
+
 # Packet loss.
 
 
 @both_installs
-@pytest.mark.parametrize(("size", "sending", "receiving"), [(3, 0.3, 0.3), (2, 0.2, 0.2), (3, 0.3, 0), (5, 0, 0.3)])
+@pytest.mark.parametrize(("size", "sending", "receiving"), [(3, 0.3, 0.3), (4, 0.2, 0.2), (3, 0.3, 0), (5, 0, 0.3)])
 def test_a_lossy_node_gives_up_its_ips_until_it_is_repaired(size, sending, receiving, recommended):
     async def script(controls, owners):
         n1 = controls.node("n1")
@@ -329,16 +343,61 @@ def test_a_loss_of_five_percent_is_reported(gateway, recommended):
     simulate(script, recommended=recommended, gateway=gateway)
 
 
-@pytest.mark.parametrize("size", [3, 5])
-def test_moderate_loss_on_a_shared_uplink_counts_against_the_nodes_behind_it(size):
+def test_moderate_loss_on_the_uplink_of_a_minority_counts_against_it():
     async def script(controls, _):
-        behind = controls.nodes[1:3]
-        for node in behind:
-            controls.cluster.switch.set_loss(node, sending=0.1, receiving=0.1, shared_with=behind)
-        await asyncio.sleep(90)
+        await controls.stage.play(story.LoseOnUplink(nodes=("n2", "n3"), seconds=90, share=0.1))
         assert ever_ranked_last(controls) == {"n2", "n3"}
 
-    simulate(script, size)
+    simulate(script, 5)
+
+
+@pytest.mark.parametrize(
+    ("size", "behind", "with_gateway", "sides"),
+    [
+        (2, ("n2",), False, "of n2 unanswered, and answers n1;"),
+        (3, ("n2", "n3"), False, "of n2, n3 unanswered, and answers n1;"),
+        (3, ("n1",), True, "of n2, n3 unanswered, and answers n1;"),
+    ],
+    ids=["two nodes", "an uplink of two", "a router VM beside one"],
+)
+def test_without_a_healthy_majority_both_sides_are_named_and_nothing_moves(size, behind, with_gateway, sides):
+    async def script(controls, owners):
+        await controls.stage.play(story.LoseOnUplink(nodes=behind, seconds=45, share=0.15))
+        (warning,) = controls.lines(sides, "n2")
+        assert "lbctl maintenance start" in warning
+        assert ever_ranked_last(controls) == set()
+        assert owners.moves == []
+
+    simulate(script, size, gateway_behind_uplink=with_gateway)
+
+
+def test_bursts_of_traffic_do_not_excuse_a_lossy_link():
+    async def script(controls, owners):
+        await controls.stage.play(story.LosePackets(node="n1", seconds=30, share=0.15))
+        assert owners.homes_left() == {"n1"}
+
+    simulate(script, in_use=("n1",))
+
+
+def test_loss_on_a_steadily_busy_link_is_only_reported():
+    async def script(controls, owners):
+        n1 = controls.node("n1")
+        set_loss(controls, [n1], 0.15)
+        for _ in range(600):
+            n1.received_bytes += 700_000
+            await asyncio.sleep(0.1)
+        assert "n1" in impaired(controls, "PacketLoss")
+        assert owners.moves == []
+
+    simulate(script)
+
+
+def test_late_answers_of_the_gateway_are_no_loss():
+    async def script(controls, _):
+        await controls.stage.play(story.DropDatagrams(node="n1", seconds=60, share=0.5))
+        assert ever_ranked_last(controls) == set()
+
+    simulate(script, delayed=("n1",))
 
 
 @both_installs

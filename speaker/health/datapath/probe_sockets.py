@@ -274,7 +274,9 @@ class _ProbeInterface:
             match read(frame):
                 case arp.ArpReply(sender_ip=packed, sender_mac=mac) | ndp.Advertisement(target=packed, mac=mac):
                     asked = self._asked.get(packed)
-                    if asked is not None and _is_best_reply(asked, mac, replies):
+                    if asked is not None and replies.macs.get(asked.address) == mac:
+                        replies.repeated.append(asked.address)
+                    elif asked is not None and _is_best_reply(asked, mac, replies):
                         replies.macs[asked.address] = mac
 
     def _note_other_traffic(self, replies: Replies) -> None:

@@ -115,6 +115,8 @@ class Cell:
     """Whether the event hits all of those nodes, or all nodes with a Pod of the Service."""
     witness: bool = True
     """Whether the IP's network has the nodes' gateway or a BGP router."""
+    minority: bool = True
+    """Whether the event hits fewer than half of the nodes on the IP's network."""
     default_hold_time: bool = False
     nodes: int = 3
     """How many nodes are on the IP's network."""
@@ -219,6 +221,10 @@ def _can_leave_bad_link(cell: Cell) -> bool:
     return cell.witness and not cell.needs_kubernetes and not cell.all_hit and cell.traffic is not Traffic.INSIDE
 
 
+def _can_leave_lossy_link(cell: Cell) -> bool:
+    return cell.minority and _can_leave_bad_link(cell)
+
+
 def _leaves_by_arp(cell: Cell) -> bool:
     return cell.layer2 and _can_leave_bad_link(cell)
 
@@ -227,6 +233,7 @@ _RESTARTS: Final = (Disruption.SPEAKER_REPLACED, Disruption.SPEAKER_CRASH)
 _NODE_LOST: Final = (Disruption.POWER_CUT, Disruption.STARVED_POWER_CUT, Disruption.DEAD_LINK, Disruption.ONE_WAY_LINK)
 _SESSION_LOST: Final = (*_NODE_LOST, Disruption.DEAD_SECOND_LINK)
 _PODS_LOST: Final = (*_NODE_LOST, Disruption.POWEROFF)
+_LOSSES: Final = (Disruption.LOSSY_LINK, Disruption.MODERATE_LOSS)
 _BFD_S: Final = BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000 + 1
 _HOLD_S: Final = HOLD_TIME_S + 1
 _DEFAULT_HOLD_S: Final = DEFAULT_HOLD_TIME_S + 1
@@ -272,8 +279,9 @@ LIMITS: Final = (
     Limit("One-way link, two nodes", [Disruption.ONE_WAY_LINK], 12, 12, lambda cell: cell.layer2 and cell.nodes <= 2),
     Limit("Flapping link", [Disruption.FLAPPING_LINK], 8, 8, _leaves_by_arp),
     Limit("Flapping link, BGP", [Disruption.FLAPPING_LINK], 14, 14, lambda cell: cell.bgp and _can_leave_bad_link(cell)),
-    Limit("Lossy link", [Disruption.LOSSY_LINK], 30, 30, _can_leave_bad_link),
-    Limit("Moderate loss", [Disruption.MODERATE_LOSS], 90, 90, _can_leave_bad_link),
+    Limit("Lossy link", [Disruption.LOSSY_LINK], 30, 30, _can_leave_lossy_link),
+    Limit("Moderate loss", [Disruption.MODERATE_LOSS], 90, 90, _can_leave_lossy_link),
+    Limit("Loss, no majority", _LOSSES, 2, 2, lambda cell: not cell.minority, plus_length=True),
     Limit("Slight loss", [Disruption.SLIGHT_LOSS, Disruption.FLOOD], 2, 2, plus_length=True),
     Limit("Bad link", BAD_LINKS, 2, 2, lambda cell: not _can_leave_bad_link(cell), plus_length=True),
 )

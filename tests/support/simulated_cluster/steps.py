@@ -73,6 +73,7 @@ class StepLog:
             only_node=len(common) == 1 and common.issubset(concerned),
             all_hit=common.issubset(concerned) or with_pod.issubset(concerned),
             witness=has_gateway or service.pool.router is not None,
+            minority=2 * len(concerned) < len(on_network),
             default_hold_time=cluster.layout.default_hold_time,
             nodes=len(on_network),
             repeated=self._now - self._last_absence_at < REPEAT_S,

@@ -1,4 +1,4 @@
-about: The third node keeps its IP, and stops using the Pods of the two others.
+about: Nobody is blamed, because the clients could be on either side. Each outage is a partition.
 seed: 0
 layout:
   nodes: 3

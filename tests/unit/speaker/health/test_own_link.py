@@ -10,7 +10,7 @@ from speaker.health.datapath.probes import LinkCounters
 from speaker.health.link_load import BUSY_BYTES_PER_S, BUSY_PACKETS_PER_S, LinkLoad
 from speaker.health.messages import LinkQuery, LinkReport
 from speaker.health.own_link import CONFIRM_S, WATCH_S, OwnLink, WitnessPace
-from speaker.health.tally import Tally, is_clearly_worse
+from speaker.health.tally import Tally, compare, is_clearly_worse
 
 GATEWAY = ip_address("192.0.2.1")
 OTHER_ROUTER = ip_address("192.0.2.2")
@@ -42,12 +42,13 @@ class Pair:
 
     def _ask(self, link, witness, result):
         if link.pace(self.now) is not WitnessPace.RESTING:
-            link.asked(witness, self.now, link.pace(self.now), answered=result == "+", busy=link in self.busy)
+            counts_loss = link.pace(self.now) is WitnessPace.COUNTING
+            link.log.record(witness, self.now, counts_loss=counts_loss, answered=result == "+", busy=link in self.busy)
 
     def _exchange(self, asker, asked):
         if query := asker.take_query(self.now):
             asker.reported("other", asked.answer(query, self.now), self.now)
-        asker.update(self.now, silence_counts=False)
+        asker.update(self.now)
 
     def unplug(self, seconds, *links):
         for has_carrier, lasts_s in ((False, seconds), (True, 0)):
@@ -79,16 +80,16 @@ def test_clearly_worse_needs_much_loss_and_enough_requests_on_both_sides(own, ot
 def test_a_lossy_link_is_found_and_cleared():
     pair = Pair()
     pair.run(10, LOSSY, CLEAN)
-    assert pair.own.lost_share == pytest.approx(0.5, abs=0.05)
-    assert pair.other.lost_share is None
+    assert pair.own.loss.share == pytest.approx(0.5, abs=0.05)
+    assert pair.other.loss is None
     pair.run(16, CLEAN, CLEAN)
-    assert pair.own.lost_share is None
+    assert pair.own.loss is None
 
 
 def test_a_node_that_loses_no_ping_itself_is_judged_while_it_counts_for_another():
     pair = Pair()
     pair.run(10, CLEAN, LOSSY)
-    assert pair.other.lost_share is not None
+    assert pair.other.loss is not None
 
 
 @pytest.mark.parametrize(
@@ -99,7 +100,7 @@ def test_a_node_that_loses_no_ping_itself_is_judged_while_it_counts_for_another(
 def test_loss_proves_nothing_unless_the_same_witness_answers_another_node(other, others_witness):
     pair = Pair()
     pair.run(60, LOSSY, other, others_witness=others_witness)
-    assert pair.own.lost_share is None
+    assert pair.own.loss is None
 
 
 @pytest.mark.parametrize(("busy", "is_lossy"), [("own", False), ("other", True)])
@@ -107,31 +108,21 @@ def test_load_excuses_a_nodes_own_loss_but_leaves_it_as_a_comparison(busy, is_lo
     pair = Pair()
     pair.busy = [getattr(pair, busy)]
     pair.run(20, LOSSY, CLEAN)
-    assert (pair.own.lost_share is not None) is is_lossy
-
-
-def test_load_excuses_no_outage():
-    pair = Pair()
-    pair.busy = [pair.own, pair.other]
-    for own in (SILENT, CLEAN, SILENT, CLEAN):
-        pair.run(3, own, CLEAN)
-    assert pair.own.is_flapping
-    pair.run(4, CLEAN, CLEAN)
-    assert not pair.own.is_flapping
+    assert (pair.own.loss is not None) is is_lossy
 
 
 def test_earlier_answers_to_another_node_are_no_comparison():
     pair = Pair()
     pair.run(50, CLEAN, CLEAN)
     pair.run(30, LOSSY, LOSSY)
-    assert pair.own.lost_share is None
+    assert pair.own.loss is None
 
 
 def test_one_outage_is_neither_loss_nor_flapping():
     pair = Pair()
     for seconds, own in ((2, CLEAN), (10, SILENT), (10, CLEAN)):
         pair.run(seconds, own, CLEAN)
-        assert pair.own.lost_share is None
+        assert pair.own.loss is None
         assert not pair.own.is_flapping
 
 
@@ -141,18 +132,43 @@ def test_lost_requests_keep_nobody_asking(other):
     pair.run(10, LOSSY, other)
     pair.run(40, LOSSY, other, loses_pings=False)
     assert pair.own.pace(pair.now) is pair.other.pace(pair.now) is WitnessPace.RESTING
-    assert pair.own.lost_share is None
+    assert pair.own.loss is None
     assert pair.own.take_query(pair.now + 60) is None
 
 
-@pytest.mark.parametrize(("down_s", "other", "flaps"), [(4, CLEAN, True), (4, SILENT, False), (2, CLEAN, False)])
-def test_a_silent_witness_is_an_outage_if_it_outlasts_a_pause_and_spares_another_node(down_s, other, flaps):
+@pytest.mark.parametrize(("down_s", "is_silent"), [(4, True), (2, False)])
+def test_a_witness_is_silent_after_more_than_a_pause(down_s, is_silent):
     pair = Pair()
-    for _ in range(2):
-        pair.run(3, CLEAN, CLEAN)
-        pair.run(down_s, SILENT, other)
-    pair.run(1, CLEAN, CLEAN)
-    assert pair.own.is_flapping is flaps
+    pair.run(down_s, SILENT, CLEAN)
+    assert pair.own.log.is_silent is is_silent
+
+
+def test_time_without_a_request_is_no_silence():
+    pair = Pair()
+    pair.run(1, SILENT, CLEAN)
+    pair.own.log.interrupt()
+    pair.now += 60
+    pair.run(1, SILENT, CLEAN)
+    assert not pair.own.log.is_silent
+
+
+def test_a_late_answer_takes_one_loss_back():
+    pair = Pair()
+    pair.run(1, "+-+-+", CLEAN)
+    pair.own.log.record_late_answer(OTHER_ROUTER)
+    pair.own.log.record_late_answer(GATEWAY)
+    assert pair.own.log.tallies(since=0) == {str(GATEWAY): Tally(1, 1)}
+
+
+@pytest.mark.parametrize(
+    ("others", "is_minority"),
+    [("ww", True), ("wwwl", True), ("w", False), ("wl", False), ("wwl", False), ("w?", None), ("wf", None), ("ll", None)],
+)
+def test_loss_counts_only_against_a_minority(others, is_minority):
+    """The other nodes are well or lossy, have sent few requests, or are unknown."""
+    tallies = {"w": Tally(60, 0), "l": Tally(10, 8), "f": Tally(5, 0), "?": Tally()}
+    loss = compare(Tally(10, 10), {f"n{number}": tallies[kind] for number, kind in enumerate(others)})
+    assert (None if loss is None else loss.is_minority) is is_minority
 
 
 @pytest.mark.parametrize(("down_s", "of_both", "flaps"), [(4, False, True), (4, True, False), (2, False, False)])
@@ -165,21 +181,12 @@ def test_lost_carrier_is_an_outage_if_it_lasts_and_spares_another_node(down_s, o
     assert pair.own.is_flapping is flaps
 
 
-@pytest.mark.parametrize("silence_counts", [False, True])
-def test_after_an_outage_a_silent_witness_counts_at_once_only_while_members_are_missing(silence_counts):
-    pair = Pair()
-    for own in (CLEAN, SILENT, CLEAN, SILENT):
-        pair.run(4, own, CLEAN)
-    pair.own.update(pair.now, silence_counts=silence_counts)
-    assert pair.own.is_flapping is silence_counts
-
-
 def test_an_outage_that_nobody_confirms_is_dropped():
     link = OwnLink(0)
     link.set_carrier(10, has_carrier=False, patience_s=2.5)
     link.set_carrier(15, has_carrier=True, patience_s=2.5)
     assert link.take_query(15) == LinkQuery(window_s=0, loses_pings=False)
-    link.update(15 + CONFIRM_S, silence_counts=False)
+    link.update(15 + CONFIRM_S)
     assert link.take_query(15 + CONFIRM_S) is None
 
 
@@ -200,8 +207,8 @@ def test_a_report_with_a_negative_count_is_ignored():
     ("counters", "is_busy"),
     [
         (LinkCounters(BUSY_BYTES_PER_S, BUSY_PACKETS_PER_S), False),
-        (LinkCounters(octets=3 * BUSY_BYTES_PER_S), True),
-        (LinkCounters(packets=3 * BUSY_PACKETS_PER_S), True),
+        (LinkCounters(octets=5 * BUSY_BYTES_PER_S), True),
+        (LinkCounters(packets=5 * BUSY_PACKETS_PER_S), True),
     ],
 )
 def test_a_link_stays_busy_between_two_updates_of_its_counters(counters, is_busy):
@@ -209,4 +216,14 @@ def test_a_link_stays_busy_between_two_updates_of_its_counters(counters, is_busy
     load.observe(LinkCounters(), 10)
     load.observe(counters, 12)
     load.observe(counters, 14)
-    assert (load.busy_until > 14) is is_busy
+    assert load.is_busy is is_busy
+
+
+def test_a_link_is_busy_only_while_its_average_is_high():
+    load = LinkLoad()
+    for at in range(20):
+        load.observe(LinkCounters(), at)
+    load.observe(LinkCounters(octets=2 * BUSY_BYTES_PER_S), 20)
+    assert not load.is_busy
+    load.observe(LinkCounters(octets=6 * BUSY_BYTES_PER_S), 21)
+    assert load.is_busy
