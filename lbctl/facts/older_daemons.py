@@ -14,7 +14,7 @@ from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
 from speaker.decide.reason import Reason
 
-DISPENSABLE_SECTIONS: Final = frozenset({"revision", "stops_rollout", "not_ready", "routing"})
+DISPENSABLE_SECTIONS: Final = frozenset({"revision", "has_lost_session", "not_ready", "routing"})
 """Sections that 0.10 lacks. No check passes because of them, so their absence needs no warning."""
 RANKING: Final = re.compile(r"(\S+) (keeps it and )?is first of ((?:[^ ,]+, )*[^ ,]*\w)(?: for [\da-f.:]*[\da-f])?")
 """An election's result: the winner, whether it is sticky, and all eligible nodes."""
@@ -55,7 +55,7 @@ def _reason_of_warning(text: str) -> str:
 
 def _complete_speaker(status: SpeakerStatus) -> None:
     if status.not_ready is not None:
-        status.stops_rollout = status.not_ready.startswith("no session with BGPPeer")
+        status.has_lost_session = status.not_ready.startswith("no session with BGPPeer")
     if status.plan is not None:
         _complete_plan(status.plan)
     if status.bgp is not None:

@@ -25,7 +25,7 @@ class SpeakerStatus(DaemonStatus, kw_only=True, tag="speaker"):
     revision: int = 0
     not_ready: str | None = None
     """Why the speaker is not ready; empty if it is."""
-    stops_rollout: bool | None = None
+    has_lost_session: bool | None = None
     """Whether it stays unready because it has lost a BGP session."""
     world: SpeakerWorld | None = None
     plan: SpeakerPlan | None = None

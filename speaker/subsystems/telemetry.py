@@ -58,7 +58,7 @@ class TelemetrySubsystem:
             document = status()
             document.routing = routing
             document.not_ready = readiness.why_not()
-            document.stops_rollout = document.not_ready.startswith(LOST_SESSION)
+            document.has_lost_session = document.not_ready.startswith(LOST_SESSION)
             return document
 
         self._server = context.edges.http_server(

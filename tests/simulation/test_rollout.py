@@ -77,6 +77,7 @@ def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on()
         assert reason.startswith(f"no session with BGPPeer {PEER_NAME}, which the previous speaker had: port 179 does not")
 
         (replaced,) = [node for node in controls.nodes if node.speaker.why_not_ready()]
+        assert [node for node in controls.nodes if (await node.speaker.get_status()).has_lost_session] == [replaced]
         controls.set_maintenance(*(node for node in controls.nodes if node is not replaced))
         await asyncio.sleep(15)
         assert replaced.speaker.speaker.layer2.ownership.owned().keys() == set(plan.external_ips(LAYER2_IP))

@@ -73,7 +73,7 @@ def _in_transition(pod: Daemon, facts: Facts) -> Finding | None:
     why = _why_not_ready(pod, facts) if pod.component == "speaker" else pod.problem
     if why and pod.transition is Transition.STARTING:
         status = facts.speaker(pod.node)
-        if status.stops_rollout and why == status.not_ready:  # The speaker has stopped waiting, and calls it a fault.
+        if status.has_lost_session and why == status.not_ready:  # The speaker has stopped waiting, and calls it a fault.
             return None
         text += f": {why}"
     return Finding("LB156", text, advisory=True)

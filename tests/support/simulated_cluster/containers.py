@@ -49,7 +49,7 @@ class ServerContainer:
 
 
 class SpeakerContainer:
-    """A speaker as it is shipped, with the simulation's edges. It is also their HTTP server, which only the kubelet asks."""
+    """A speaker as it is shipped, with the simulation's edges. It is also their HTTP server, for the kubelet and scripts."""
 
     def __init__(self, pod: Pod, sidecar: Sidecar, api: ApiServer, gossip: Gossip, flags: Sequence[str]) -> None:
         place = sidecar.place
@@ -100,8 +100,9 @@ class SpeakerContainer:
         finally:
             self.kill()
 
-    def _http_server(self, *_: object, not_ready: Callable[[], str], **__: Any) -> SpeakerContainer:
+    def _http_server(self, *_: object, not_ready: Callable[[], str], status: Callable[[], Any], **__: Any) -> SpeakerContainer:
         self._not_ready = not_ready
+        self.get_status = status
         return self
 
     async def run(self) -> None:

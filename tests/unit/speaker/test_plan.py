@@ -12,6 +12,7 @@ from speaker.decide.election import ELIGIBLE, Ineligible, elect, eligibility
 from speaker.decide.plan import NAMED_MAX, Announce, Decision, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import Node, Service, TrafficPolicy, World
+from speaker.reporting import status_view
 from tests.support.builders_speaker import (
     ETH0,
     ETH1,
@@ -365,6 +366,7 @@ def test_partial_dual_stack_announcement_is_explained() -> None:
     decision = decide(web, a_world("a", web, config=DUAL))
     assert decision.announce == Announce((VIP,), frozenset({ETH0}), on_every_interface=True)
     assert decision.detail.endswith("; 2001:db8::1 is not announced: eth0 has no IPv6 link-local address")
+    assert status_view.decision(decision).without_interface == {"2001:db8::1": "eth0 has no IPv6 link-local address"}
 
 
 def test_both_families_follow_the_election_of_the_first_address() -> None:

@@ -126,6 +126,22 @@ def test_node_change_updates_peer_problems(tmp_path: Path) -> None:
     assert [one.code for one in stage.said] == ["no-next-hop"]
 
 
+def test_the_report_says_which_problem_keeps_the_last_valid_settings(tmp_path: Path) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE)
+    stage.look(replace(ONE, vrf="missing"), replace(TWO, vrf="missing"))
+    problems = stage.announcer.report().peer_problems
+    assert {problem.peer: problem.keeps_last_valid for problem in problems} == {"one": True, "two": False}
+
+
+def test_the_report_says_why_a_family_is_left_out(tmp_path: Path) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE)
+    stage.decide(WEB, web("2001:db8:9::7"))
+    verdict = stage.announcer.report().services[WEB]["one"]
+    assert (verdict.reason, verdict.filter_reasons) == ("FAMILY_NOT_CARRIED", ["FAMILY_NOT_CARRIED"])
+
+
 async def test_the_metrics_and_the_report_show_each_session(tmp_path: Path) -> None:
     stage = Stage(tmp_path)
     stage.look(ONE, router("six", 4, address=ip_address("2001:db8:1::4")))

@@ -9,6 +9,7 @@ from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
 from speaker.decide.world import TrafficPolicy
+from speaker.reporting import status_view
 from tests.support.builders_speaker import VIP, a_config, a_service, a_world, an_advertisement, labelled
 from tests.unit.speaker.bgp.builders import ONE
 from tests.unit.speaker.health.builders import SUBNET, with_health
@@ -29,6 +30,8 @@ def test_unhealthy_holder_ranks_last_with_reason(election):
     world = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: FIRST})
     decision = decide(WEB, with_health(world, **{FIRST: UNPLUGGED}))
     assert (decision.ranking, decision.reason) == (DEMOTED, Reason.NODE_UNHEALTHY)
+    reported = status_view.decision(decision)
+    assert reported.detail == f"{reported.own_faults}; {reported.ranking_text}"
     assert "NoCarrier (192.0.2.0/24)" in decision.detail
 
 
