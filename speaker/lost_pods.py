@@ -25,7 +25,10 @@ from speaker.decide.sharing import Group
 from speaker.decide.world import TrafficPolicy, World
 
 DNS_PORT: Final = 53
-"""Other UDP ports wait for a node that may only be paused, to keep their flows. Any Pod can answer a DNS query, so it does not."""
+"""The one UDP port whose Pods are marked at once.
+
+Other UDP ports wait for a node that may only be paused, to keep their flows. Any Pod can answer a DNS query, so it does not.
+"""
 
 Services = Mapping[ObjectKey, Service]
 

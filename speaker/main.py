@@ -22,7 +22,10 @@ from speaker.processes.preload import loading_exabgp
 
 PROGRAM = "speaker"
 DESCRIPTORS_WANTED = 65_536
-"""Enough for any cluster. It is not higher because child processes inherit it, and some iterate over all descriptors."""
+"""The limit of open files to ask for.
+
+Enough for any cluster. It is not higher because child processes inherit it, and some iterate over all descriptors.
+"""
 
 
 def main() -> int:

@@ -25,7 +25,10 @@ SERVICES_PER_REQUEST: Final = 50
 PAUSE_S: Final = 0.1
 PAUSE_AFTER_ERROR_S: Final = 1.0
 _FROM_WATCH_CACHE: Final = "0"
-"""With this resource version, the API server does not have to read every object from etcd."""
+"""The resourceVersion that lets a list come from the watch cache.
+
+With this resource version, the API server does not have to read every object from etcd.
+"""
 
 
 class AdvertiserLookup:

@@ -24,7 +24,10 @@ from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeRes
 from speaker.layer2.probe.prober import AddressProber
 
 FIRST_WRITE_S: Final = 15.0
-"""A starting speaker decides before it has written its ConfigurationState. For this long, that is no sign of a missing permission."""
+"""How long after the start the ConfigurationState may be unwritten.
+
+A starting speaker decides before it has written its ConfigurationState. For this long, that is no sign of a missing permission.
+"""
 
 
 class ConflictDetector:
@@ -49,7 +52,10 @@ class ConflictDetector:
     ) -> None:
         self.state = ConflictState(me)
         self._never_announced = cache(lambda key: never_announced(conditions(key), time.time()))
-        """It lasts until the next sync(), because the election of each Service on an IP asks about all of them."""
+        """A cache of whether each Service has never been announced.
+
+        It lasts until the next sync(), because the election of each Service on an IP asks about all of them.
+        """
         self._on_change = on_change
         self._log = log
         self._annotate = annotate

@@ -25,7 +25,10 @@ from speaker.health.kube_proxy import Result
 AT_ONCE: Final = 64
 POLLS_PER_SECOND: Final = 20
 _SERVES: Final = re.compile(rb'"localEndpoints": *[1-9]')
-"""The count is enough, because kube-proxy also answers 503 while it lags in the other IP family."""
+"""Matches a health check response with local endpoints.
+
+The count is enough, because kube-proxy also answers 503 while it lags in the other IP family.
+"""
 
 
 @dataclass
@@ -67,7 +70,10 @@ class ProxyGate:
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
         self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
-        """Each Service of a group needs this. It is cleared whenever a deadline is set."""
+        """A cache of each group's wait for kube-proxy.
+
+        Each Service of a group needs this. It is cleared whenever a deadline is set.
+        """
 
     def deadline(self, service: Service, ip: IPAddress) -> float:
         """Return until when to wait for kube-proxy; 0 if it serves the Service."""

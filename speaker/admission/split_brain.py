@@ -23,7 +23,7 @@ from speaker.layer2.probe.prober import AddressProber
 SPLIT_BRAIN_SCHEDULE: Final = ProbeSchedule(
     count=3, max_initial_delay_s=1.0, min_interval_s=0.5, max_interval_s=0.7, listen_s=0.7, collect_all=True
 )
-"""Longer than a failover among the others. The random delays let one of two such speakers go first."""
+"""The timing of split brain probes, which outlasts a failover. The random delays let one of two such speakers go first."""
 REPROBE_S: Final = 1.0
 REPROBE_BATCH: Final = 20
 

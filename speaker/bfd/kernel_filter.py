@@ -20,7 +20,10 @@ URGENT: Final = 0
 ROUTINE: Final = 1
 """The program's return value: the index of a socket in the SO_REUSEPORT group."""
 MAX_SESSIONS: Final = 100
-"""The packets of any further sessions are urgent, because the routine socket's buffer is limited."""
+"""The most sessions whose keepalives the filter treats as routine.
+
+The packets of any further sessions are urgent, because the routine socket's buffer is limited.
+"""
 _STATE_OFFSET: Final = 1
 _YOUR_DISCRIMINATOR_OFFSET: Final = 8
 _STATE_POLL_FINAL_MASK: Final = 0xF0

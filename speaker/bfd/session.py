@@ -30,9 +30,9 @@ from speaker.bfd.packet import ControlPacket, Diagnostic, DiscardReason, Session
 SLOW_START_US: Final = 1_000_000
 """The minimum transmit interval while a session is not up (RFC 5880 section 6.8.3)."""
 JITTER_MAX: Final = 0.25
-"""Periodic packets come early by up to this share of their interval (RFC 5880 section 6.8.7) ..."""
+"""The largest share of its interval by which a periodic packet comes early (RFC 5880 section 6.8.7)."""
 JITTER_MIN_MULTIPLIER_1: Final = 0.10
-"""... and by at least this share when a single missing packet breaks the session."""
+"""The smallest jitter with a detect multiplier of 1, where a single late packet breaks the session."""
 ADMIN_DOWN_PACKETS: Final = 3
 """How many AdminDown packets to send if the peer does not react."""
 STALL_GRACE_S: Final = 1.5
@@ -159,7 +159,10 @@ class Session:
         # Sending. The next packet is due at _next_send_at; the jitter allows it from _earliest_send_at.
         self._last_sent_at: float | None = None
         self._next_send_at: float | None = None if timers.passive else 0.0  # 0.0 is due at once.
-        """None while nothing is to be sent: we are passive and know no peer, the peer wants no packets, or we have ended."""
+        """When the next packet is due.
+
+        None while nothing is to be sent: we are passive and know no peer, the peer wants no packets, or we have ended.
+        """
         self._earliest_send_at = 0.0
         self._scheduled_interval_us: int | None = None
         """The interval from which _next_send_at was computed."""

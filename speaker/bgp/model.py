@@ -41,7 +41,7 @@ class Route(msgspec.Struct, frozen=True):
     next_hop: IPAddress | None = None
     local_pref: int = 0
     communities: tuple[Community, ...] = ()
-    """In ascending order, each once."""
+    """The route's BGP communities, in ascending order and each once."""
     extended: tuple[int, ...] = ()
     prepended: int = 0
     is_backup: bool = False

@@ -13,7 +13,7 @@ CODES: Final[Mapping[int, str]] = MappingProxyType({
     1: "Message Header Error", 2: "OPEN Message Error", 3: "UPDATE Message Error", 4: "Hold Timer Expired",
     5: "Finite State Machine Error", 6: "Cease", 7: "ROUTE-REFRESH Message Error", 8: "Send Hold Timer Expired",
 })  # fmt: skip
-"""RFC 4271 section 4.5, RFC 7313 section 5, RFC 9687 section 3."""
+"""The names of the NOTIFICATION error codes (RFC 4271 section 4.5, RFC 7313 section 5, RFC 9687 section 3)."""
 
 SUBCODES: Final[Mapping[tuple[int, int], tuple[str, str]]] = MappingProxyType({
     # RFC 4271 section 4.5

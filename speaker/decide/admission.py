@@ -49,7 +49,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     answering: bool = False
     """Whether the node already announces or advertises the IP."""
     outage_grace_until: float = 0.0
-    """Until then, missing endpoints are put down to a network outage that has just ended."""
+    """The end of the grace period in which missing endpoints are put down to a recent network outage."""
 
     # Layer 2 only: whether another host answers for the IP already.
     unreached: str = ""

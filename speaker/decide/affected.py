@@ -19,7 +19,10 @@ from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 TOUCHED_MAX: Final = 32
-"""With more changed nodes, deciding everything again is about as cheap."""
+"""The most changed nodes that are handled incrementally.
+
+With more changed nodes, deciding everything again is about as cheap.
+"""
 
 
 class NodeChanges(msgspec.Struct, frozen=True):

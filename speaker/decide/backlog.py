@@ -17,7 +17,7 @@ from speaker.decide.plan import Decision
 from speaker.decide.world import Service
 
 SERVICES_PER_BATCH = 50
-"""Each Service may cost a few frames, log lines and an Event."""
+"""The most Services to decide in one turn of the event loop. Each Service may cost a few frames, log lines and an Event."""
 CANDIDATE_CHECKS_PER_BATCH = 1500
 """Limits Services times candidates: checking and hashing one pair takes a few microseconds."""
 

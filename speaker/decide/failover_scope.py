@@ -6,7 +6,10 @@ from typing import Final
 from config.rules import OWN_PREFIX
 
 ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
-"""With "false" a Service opts out, and with "true" it includes Pods that have state."""
+"""The Service annotation for fast failover.
+
+With "false" a Service opts out, and with "true" it includes Pods that have state.
+"""
 
 
 class Scope(StrEnum):

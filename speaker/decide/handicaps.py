@@ -35,7 +35,7 @@ _PREEMPT_DELAY_HANDICAP = 0.03125
 _MAY_SHUT_DOWN_HANDICAP = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is worse."""
 _DEGRADED_BESIDE_TERMINATING = 0.4375
-"""It replaces the penalty of a node that probably still forwards, which is better than a Pod that is certain to stop."""
+"""The handicap of a degraded node beside terminating Pods. It probably still forwards, while those are certain to stop."""
 
 
 def handicaps_of(group: Group, world: World) -> Handicaps:

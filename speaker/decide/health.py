@@ -178,7 +178,7 @@ class BgpRestart(Enum):
     REOPENING = auto()
     """After INTERRUPTED, the new speaker has yet to open one of its sessions with graceful restart."""
     OPENING = auto()
-    """The same, but no speaker is known to have had all sessions: after a boot or a crash, or if one was down."""
+    """Like REOPENING, but no speaker is known to have had all sessions: after a boot or a crash, or if one was down."""
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -196,7 +196,7 @@ class Restart(msgspec.Struct, frozen=True):
     """
 
     stopping: Stopping = Stopping.NO
-    """It stays in effect while a peer stands in."""
+    """Why the speaker is stopping, if it is. It stays in effect while a peer stands in."""
     stand_in: NodeName | None = None
     """The node that answers ARP and NDP for this one, which has no speaker."""
     bgp: BgpRestart = BgpRestart.NONE
@@ -245,7 +245,7 @@ class PreemptDelay(msgspec.Struct, frozen=True, array_like=True):
 
     state: PreemptState
     ends_at: int = UNKNOWN_END
-    """Unix time by the node's own clock. It orders the waiting nodes, and only that node ends its wait."""
+    """When the delay ends, in Unix time by the node's own clock. It orders the waiting nodes; only that node ends its wait."""
     covers_routes: bool = False
     """Whether the routers have lost the node too. If they have not, a change of its routes would only break connections."""
 
@@ -278,12 +278,15 @@ class NodeHealth(msgspec.Struct, frozen=True):
     steers: Steers = Steers.NO
     """What its steering rules can do, whichever of its speakers has loaded them."""
     evidence: Evidence | None = None
-    """None if its speaker does not answer steering probes: steering is off, or the release is 0.5 or older."""
+    """The results of the node's steering probes.
+
+    None if its speaker does not answer steering probes: steering is off, or the release is 0.5 or older.
+    """
     macs: Mapping[bytes, bytes] = {}
     """The MAC address of each probed IPv4 address, if the node has further interfaces. Linux answers ARP on all of them."""
     restart: Restart = NO_RESTART
     preempt_delay: PreemptDelay | None = None
-    """None unless it is in effect."""
+    """The node's wait before it takes IPs back; None unless one is in effect."""
 
     def faults_for(self, address: IPAddress, advertisements: Collection[str] = ()) -> list[Fault]:
         """Return the faults that affect an IP. One working L2Advertisement of those given is enough."""

@@ -167,7 +167,10 @@ _SIGNS_OF_LIFE: Final = frozenset({PeerEvent.JOINED, PeerEvent.REFUTED, PeerEven
 # What this speaker observes
 
 _HOST_ANSWERED_S: Final = 9.0
-"""memberlist lets a suspicion last 10 s if the suspect's host keeps answering, and otherwise a few seconds."""
+"""The length of a suspicion which shows that the host kept answering.
+
+memberlist lets a suspicion last 10 s if the suspect's host keeps answering, and otherwise a few seconds.
+"""
 
 
 @dataclass(slots=True)
@@ -220,7 +223,10 @@ class PeerTable:
         self.wake_at: float | None = None
         self._ready_pods = ready_pods
         self._rows: dict[NodeName, Row] = {}
-        """Only the rows that say more than `members` does, so that the cost follows the faults and not the cluster's size."""
+        """The stored state of each node.
+
+        Only the rows that say more than `members` does, so that the cost follows the faults and not the cluster's size.
+        """
         self._lacking_sessions: dict[NodeName, NodeHealth] = {}
         """The last report of each node that had a BGP session down for another reason than a restart."""
         self._foreign: set[NodeName] = set()

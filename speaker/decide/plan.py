@@ -56,7 +56,7 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     addresses: tuple[IPAddress, ...]
 
     announce: Announce | None
-    """None if this node does not announce the Service."""
+    """The IPs and interfaces to announce; None if this node does not announce the Service."""
 
     reason: Reason
     detail: str

@@ -38,7 +38,7 @@ PREEMPT_DELAY_S: Final = 35
 # A dead node is found before Kubernetes finds it.
 
 KUBERNETES_NOTICES_S: Final = 60.0
-"""By then Kubernetes has set the Pods of a dead node to not ready."""
+"""The time within which Kubernetes sets the Pods of a dead node to not ready."""
 SHUTDOWN_S: Final = 120.0
 """How long a host may answer after its containers have stopped. systemd waits 90 s for a unit that ignores SIGTERM."""
 

@@ -20,9 +20,9 @@ class Via(Enum):
     """How the traffic is to reach the node."""
 
     LAYER2 = auto()
-    """Then the node also needs the interfaces and the gateway of an L2Advertisement."""
+    """By ARP or NDP, so the node also needs the interfaces and the gateway of an L2Advertisement."""
     BGP = auto()
-    """Then a router must have the node's routes."""
+    """By BGP, so a router must have the node's routes."""
     ANY = auto()
 
 

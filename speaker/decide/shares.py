@@ -44,7 +44,10 @@ class Shares(msgspec.Struct, frozen=True):
     absent: Mapping[NodeName, int] = {}
     """The ready endpoints of the nodes that are left out."""
     even: bool = True
-    """False while a speaker of release 0.5 runs, with which all others must agree."""
+    """Whether the shares are bounded to stay near the weights.
+
+    False while a speaker of release 0.5 runs, with which all others must agree.
+    """
     routed: bool = False
     """Whether a BGP router sends the IP's packets to any node, so that there is no announcing node."""
     router_waits: bool = False
@@ -153,7 +156,10 @@ class _ServedEndpoints(msgspec.Struct, frozen=True):
     """The endpoints of some Services on one IP."""
 
     endpoints: Mapping[NodeName, int]
-    """One division serves all Services on the IP, so on each node the one with the fewest Pods counts."""
+    """The number of endpoints on each node.
+
+    One division serves all Services on the IP, so on each node the one with the fewest Pods counts.
+    """
     lacking: Mapping[NodeName, ServiceKey]
     """Those of these nodes that have no endpoint of some Service, each with the first such Service by name."""
 

@@ -318,7 +318,7 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
     """The nodes with a live speaker. None if memberlist is disabled: then every Node counts."""
 
     honour_exclude_label: bool = True
-    """False with --ignore-exclude-lb."""
+    """Whether the label that excludes a node from load balancers counts; False with --ignore-exclude-lb."""
 
     all_ours: bool = False
     """Whether every member runs metallb-py. Only then may elections use rules that MetalLB lacks."""
@@ -326,9 +326,9 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
     health: Health = msgspec.field(default_factory=lambda: IGNORED)
     """The health of every member; empty unless all of them rank nodes by health."""
     may_advertise: frozenset[NodeName] = NO_NODES
-    """See Speakers. Speakers differ in this, so no layer 2 election uses it."""
+    """The non-members whose BGP sessions probably work. Speakers differ in this, so no layer 2 election uses it."""
     crashed: frozenset[NodeName] = NO_NODES
-    """Likewise."""
+    """The nodes whose speaker has crashed lately. Speakers differ in this too."""
 
 
 class World(msgspec.Struct, frozen=True, eq=False, weakref=True):

@@ -30,7 +30,7 @@ CONDITION_REASON: Final = "NodeUnreachable"
 CONCURRENCY: Final = 8
 PODS_PER_TURN: Final = 200
 TIMEOUT_S: Final = 1.0
-"""For a request of the first attempt; it grows with each. It is short because an API server may have died with the node."""
+"""The timeout of a request, which grows with each attempt. It is short because an API server may have died with the node."""
 _READY: Final = ("Ready", "True")
 
 

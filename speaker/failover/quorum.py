@@ -22,7 +22,10 @@ from speaker.decide.peer_table import Host
 from speaker.gossip.hosts.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S, HostState, HostWatch, SendToMembers, Watch
 
 DEAD_NODES_MAX: Final = 3
-"""More silent hosts at once point to a network fault, which is left to Kubernetes."""
+"""The most dead nodes that fast failover acts on.
+
+More silent hosts at once point to a network fault, which is left to Kubernetes.
+"""
 
 
 class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", tag="lb.metallb-py.io/host-vote/v1"):

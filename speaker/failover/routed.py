@@ -18,7 +18,7 @@ from metallb_py.telemetry.log import get_logger
 
 HTTP_ROUTES: Final = Resource("gateway.networking.k8s.io", "v1", "httproutes", "HTTPRoute", RawObject)
 TIMEOUT_S: Final = 0.5
-"""Only the order of the marks depends on the result."""
+"""The timeout for listing Ingresses and HTTPRoutes. Only the order of the marks depends on the result."""
 
 
 async def routed_services(client: KubeClient) -> set[ObjectKey]:

@@ -17,7 +17,10 @@ class Deferral:
 
     def __init__(self) -> None:
         self.still_to_join: frozenset[NodeName] = frozenset()
-        """A speaker drops out for good once it is a member. If it fails later, memberlist notices."""
+        """The speakers that are expected to become members.
+
+        A speaker drops out for good once it is a member. If it fails later, memberlist notices.
+        """
         self.unreached: frozenset[NodeName] = frozenset()
         """Those of `still_to_join` that still have a Pod, and are not presumed dead."""
         self.address_problem = ""

@@ -26,7 +26,7 @@ BATCH_INTERVAL_S = 0.05
 IN_FLIGHT_MAX = 128
 """The most concurrent attempts. Each needs a socket."""
 ANSWERS_NEEDED = 3
-"""A single answer might come from a speaker that has just started too."""
+"""How many Pods must answer a join. A single answer might come from a speaker that has just started too."""
 AFTER_ANSWER_S = 1.0
 """How long to keep contacting further Pods after the first answer."""
 ALONE_S = 3.0

@@ -18,7 +18,10 @@ from metallb_py.telemetry.log_protocol import Logger
 
 CHECK_S: Final = 5.0
 KEYS_MAX: Final = 32
-"""Two keys for each value of the Secret. A member that misses a ping is sent one copy per key."""
+"""The size limit of the keyring.
+
+Two keys for each value of the Secret. A member that misses a ping is sent one copy per key.
+"""
 REMEDY: Final = "restart the speakers to revoke earlier keys"
 
 

@@ -27,7 +27,10 @@ REJOIN_S: Final = 1.0
 REJOIN_AFTER_OUTAGE_S: Final = 10.0
 """The wait if this node has seen the network fail: after a switch reboot, the other nodes' ports may come up later."""
 UNRELATED_DEATH_S: Final = 30.0
-"""A member that died this long before an isolation was not lost with it. It may be switched off for good."""
+"""The age from which a death is unrelated to a partition.
+
+A member that died this long before an isolation was not lost with it. It may be switched off for good.
+"""
 
 
 class IsolationBegan(msgspec.Struct, frozen=True):

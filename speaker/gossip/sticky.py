@@ -24,7 +24,7 @@ from speaker.decide.election import rank_hash
 SETTLED_S = 60.0
 """How long a preferred node must be available before it takes an IP from its holder."""
 TAKEN_MAX = 2**40
-"""The highest plausible count."""
+"""The highest takeover count that is accepted from another speaker."""
 ENTRIES_PER_MESSAGE = 20
 """How many entries with IPv6 addresses and long node names fit into one memberlist packet."""
 

@@ -86,7 +86,7 @@ class HealthChecker:
         self._scopes: Mapping[str, InterfaceAddress] = {}
         self._addresses: Mapping[InterfaceAddress, Link] = {}
         self._groups: Mapping[str, targets.ProbeGroup] | None = {}
-        """None when they must be built again."""
+        """The cached probe groups by scope; None when they must be built again."""
         self._timer = Timer(self._publish)
         self.reliability = Reliability(exchange, open_sockets, self._on_impairments_changed)
         exchange.on_message.append(self._received)

@@ -27,7 +27,7 @@ STABLE_S: Final = 120.0
 COMMON_RECOVERY_S: Final = 10.0
 """How long the first node that recovers from a common fault waits for the others."""
 _UNDAMPED: Final = frozenset({Check.NO_INTERFACE, Check.NODE_DRAINING, Check.KUBE_PROXY_STARTING})
-"""These follow the configuration or end for good, and do not flap."""
+"""The checks without a hold-down. These follow the configuration or end for good, and do not flap."""
 
 
 @dataclass(slots=True)

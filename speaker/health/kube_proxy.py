@@ -20,7 +20,7 @@ from speaker.health.report import KubeProxyState
 STARTUP_S: Final = 30.0
 """How long after the speaker's start a closed port may mean that the node is booting."""
 LATE_STARTUP_S: Final = 300.0
-"""The same if kube-proxy answers on other nodes. A new node may still be pulling its image."""
+"""How long kube-proxy may take to start if it answers on other nodes. A new node may still be pulling its image."""
 DOWN_S: Final = 60.0
 """How long kube-proxy may be unhealthy, as in a restart, before that is a fault."""
 STUCK_POLLS: Final = 3

@@ -62,7 +62,7 @@ class OwnLink:
         self._unconfirmed: tuple[float, float] | None = None
         """The start and end of the last loss of carrier, until another node says that it kept its own."""
         self._reports: dict[NodeName, tuple[LinkReport, float]] = {}
-        """The latest of each node, and when it arrived."""
+        """The latest link report of each node, and when it arrived."""
 
         self._has_carrier = True
         self._carrier_changed_at = now

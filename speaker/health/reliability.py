@@ -1,4 +1,4 @@
-"""Collects this node's impairments. It asks the other speakers when own_link.py says so."""
+"""Collects this node's impairments, and exchanges link statistics with other speakers for own_link.py."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from speaker.health.tally import Loss
 from speaker.health.witness_requests import WitnessRequests
 
 STARVATION_LASTS_S: Final = 15.0
-"""memberlist repeats its event sooner than this, for as long as it holds."""
+"""How long a report of CPU starvation counts. memberlist repeats its event sooner than this, for as long as it holds."""
 COMPARED_NODES: Final = 8
 
 
@@ -65,7 +65,7 @@ class Reliability:
 
     @property
     def ranks_last(self) -> bool:
-        """Whether other nodes would serve clients better."""
+        """Whether an impairment affects clients, so that this node should rank last in elections."""
         return any(impairment.ranks_last for impairment in self.impairments.values())
 
     @property

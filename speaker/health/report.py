@@ -42,9 +42,9 @@ from speaker.decide.health import (
 )
 
 SIZE_MAX: Final = 480
-"""memberlist allows 512 bytes, including its own marker."""
+"""The size limit of an encoded report. memberlist allows 512 bytes, including its own marker."""
 PEERS_DOWN_MAX: Final = 16
-"""A node with more sessions down reports that it has none."""
+"""The most failed BGP sessions that a report lists. A node with more sessions down reports that it has none."""
 _PROXY_STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 
 
@@ -84,16 +84,19 @@ class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     steers: Steers = Steers.NO
     evidence: Evidence | None = None
     gateways: Mapping[int, bool] = {}
-    """See gateways.py."""
+    """The gateways that may work for this node, by a short ID, and whether each is known to; see gateways.py."""
     macs: Mapping[bytes, bytes] = {}
-    """See NodeHealth."""
+    """The MAC address of each probed IPv4 address; see NodeHealth."""
     bgp_starting: bool = False
     """Whether the speaker has just started, and has yet to open one of its sessions with graceful restart."""
     bgp_restarting: bool = False
     """Whether the speaker is stopping, and had all its BGP sessions until then."""
     stopping: Stopping = Stopping.NO
     sessions: SessionRecord | None = None
-    """None without BGP, and if the speaker or its stand-in is of release 0.9 or older."""
+    """The BGP sessions that the next speaker should expect.
+
+    None without BGP, and if the speaker or its stand-in is of release 0.9 or older.
+    """
     preempt_delay: PreemptDelay | None = None
 
     def __post_init__(self) -> None:

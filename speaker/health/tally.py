@@ -1,4 +1,4 @@
-"""Counts of lost requests, and when they show more than chance. Pure."""
+"""Counts lost requests, and tests whether a node's loss is statistically significant. Pure."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def total(tallies: Iterable[Tally]) -> Tally:
 
 
 def is_clearly_worse(own: Tally, others: Iterable[Tally]) -> bool:
-    """Return whether `own` is beyond what is tolerated, and several times as bad as some of the others (a G-test).
+    """Return whether this node's loss rate exceeds the tolerance, and is several times that of some other nodes (a G-test).
 
     The remaining ones do not count, because they may share the fault.
     """

@@ -1,4 +1,4 @@
-"""Records how the witnesses have answered this node. Pure.
+"""Records which of this node's ARP and NDP requests its routers, the "witnesses", have answered. Pure.
 
 A request counts toward loss only if the witness has answered the one before it. So an outage, however long, is one lost request.
 """
@@ -84,7 +84,7 @@ class WitnessLog:
         return max(self._first_loss_at, now - KEPT_S)
 
     def tallies(self, since: float, *, with_busy: bool = False) -> dict[str, Tally]:
-        """Return the results by witness; `with_busy`, also those from while the link was busy."""
+        """Return the answered and lost requests for each router. `with_busy` includes those sent while the link was busy."""
         by_witness = defaultdict(list)
         for result in self._results:
             if result.at >= since and (with_busy or not result.busy):

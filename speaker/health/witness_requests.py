@@ -20,7 +20,10 @@ from speaker.health.own_link import OwnLink, WitnessPace
 from speaker.health.witnesses import Witness
 
 FULL_PACE_NODES: Final = 20
-"""In a larger cluster each speaker asks less often, so that a router never gets more than 100 requests a second."""
+"""The largest cluster in which routers are probed at the full rate.
+
+In a larger cluster each speaker asks less often, so that a router never gets more than 100 requests a second.
+"""
 RETRY_S: Final = 1.0
 
 

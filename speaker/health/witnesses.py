@@ -12,7 +12,10 @@ from speaker.decide.world import Link, World
 from speaker.health.datapath import targets
 
 WITNESSES_MAX: Final = 2
-"""Each gets up to five requests a second, and ARP inspection commonly shuts a port at 15."""
+"""The most routers that a node probes.
+
+Each gets up to five requests a second, and ARP inspection commonly shuts a port at 15.
+"""
 
 
 class Witness(NamedTuple):

@@ -15,7 +15,10 @@ from config.rules import OWN_PREFIX
 ASSIGNED: Final = f"{OWN_PREFIX}AddressAssigned"
 ANNOUNCED: Final = f"{OWN_PREFIX}Announced"
 REPORTED_WITHIN_S: Final = 30.0
-"""By then the controller has set Announced=False for a new IP, if its RBAC permissions let it set that condition at all."""
+"""How soon a new IP gets its Announced condition.
+
+By then the controller has set Announced=False for a new IP, if its RBAC permissions let it set that condition at all.
+"""
 
 Conditions = tuple[Condition, ...] | None
 

@@ -80,7 +80,7 @@ class Observer:
     ) -> None:
         self.stores = stores
         self.failures = failures
-        """Shared with the reconcile loop."""
+        """The record of objects whose processing failed, shared with the reconcile loop."""
         self._resync = False
         self._lb_class = lb_class
         self._excluded = excluded

@@ -30,7 +30,7 @@ COMMUNITIES = f"{OWN_PREFIX}bgp-communities"
 """The Service annotation with comma-separated BGP communities for its routes."""
 
 COMMUNITIES_MAX = 100
-"""Further communities are ignored."""
+"""The most communities that a Service may request; further ones are ignored."""
 
 SHARE_ANNOTATIONS = ("metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip")
 
@@ -97,7 +97,10 @@ class Stores(msgspec.Struct, frozen=True):
     pools: Store[objects.RawObject] = msgspec.field(default_factory=Store)
     advertisements: Store[objects.RawObject] = msgspec.field(default_factory=Store)
     bgp: Mapping[str, Store[objects.RawObject]] = msgspec.field(default_factory=lambda: {kind: Store() for kind in BGP_KINDS})
-    """Layer 2 does not wait for these. They are used once all of them and the Secrets have synced."""
+    """The caches of the BGP resources, by kind.
+
+    Layer 2 does not wait for these. They are used once all of them and the Secrets have synced.
+    """
     secrets: Store[SecretView] = msgspec.field(default_factory=Store)
 
     def waiting_for(self) -> tuple[str, ...]:

@@ -30,11 +30,11 @@ from speaker.decide.world import Speakers
 SETTLE_S = 0.25
 """How long a claim is ignored at first; this node learns of a handover sooner than that."""
 _RECENT_S = 2 * SETTLE_S
-"""The claims of this time are the ones that have just settled."""
+"""The age up to which a claim counts as recent: it has just outlasted SETTLE_S."""
 
 # How often an IP is defended
 DEFEND_INTERVAL_S = 10.0
-"""RFC 5227 section 1.1."""
+"""The shortest time between two defending announcements of an IP (RFC 5227 section 1.1)."""
 MEMBER_DEFEND_INTERVAL_S = 1.0
 """The defense interval against a memberlist member, which stops replying after the first announcement."""
 
@@ -118,7 +118,7 @@ class _DefendedAddress(msgspec.Struct):
     """The claims to one IP, and this node's reactions."""
 
     claimants: dict[bytes, Conflict] = msgspec.field(default_factory=dict)
-    """By MAC address; the most recent claimant is last."""
+    """The hosts that claim the IP, by MAC address; the most recent is last."""
     reported: dict[bytes, tuple[float, int]] = msgspec.field(default_factory=dict)
     """When each claimant was last reported, and with which count."""
     defended_at: float = float("-inf")

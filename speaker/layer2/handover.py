@@ -21,7 +21,7 @@ from speaker.decide.promises import HANDOVER_WAIT_S
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""
 MAX_WAIT_S = HANDOVER_WAIT_S
-"""The limit for all addresses given to one successor at once, however many."""
+"""The longest wait for all addresses given to one successor at once, however many."""
 EARLY_ANNOUNCEMENT_S = 1.0
 """An announcement this shortly before the handover starts came from the successor, which learned of the move first."""
 

@@ -78,11 +78,11 @@ class _Server:
         self._signals = _signals()
         self._exabgp = _ExaBgp(folder)
         self._listening: socket.socket | None = None
-        """None unless this process accepts new connections."""
+        """The listening socket; None unless this process accepts new connections."""
         self._connections: list[socket.socket] = []
-        """The idle and the running ones, the oldest first."""
+        """The open connections, the oldest first."""
         self._running: dict[socket.socket, int] = {}
-        """The process id of the child of each running one."""
+        """The process id of each connection's running child."""
 
     def serve_one(self, speaker: socket.socket) -> None:
         """Serve a connection until it is closed."""

@@ -40,7 +40,10 @@ from speaker.reporting.metrics import Metrics
 
 WRITE_LIMITS = QueueLimits(concurrent=4, delay_s=DELAY_S, first_retry_s=0.5)
 CLEANUP_LIMITS = QueueLimits(delay_s=0.5, between_s=5.0, first_retry_s=1.0)
-"""Takeovers are batched, because the cleanup lists the status objects of the whole cluster."""
+"""The pacing of the deletion of other nodes' status objects.
+
+Takeovers are batched, because the cleanup lists the status objects of the whole cluster.
+"""
 FIELD_MANAGER = "metallb-speaker"
 NODE_LOCAL_CODES = frozenset({"unresolved", "duplicate"})
 """Codes of problems that the controller cannot detect, because they depend on the node or on Secrets."""

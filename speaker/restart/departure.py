@@ -16,9 +16,15 @@ from speaker.health.kube_proxy import Result
 from speaker.health.proxy_client import ProxyClient
 
 POD_READ_TIMEOUT_S: Final = 0.7
-"""The API server may be shutting down too, and the routes should be gone within 2 s."""
+"""The timeout for reading this speaker's Pod.
+
+The API server may be shutting down too, and the routes should be gone within 2 s.
+"""
 PROXY_STOPS_S: Final = 0.5
-"""systemd tells all containers to stop within 0.1 s. A speaker that is stopped alone takes this long to exit."""
+"""How long to watch whether kube-proxy stops too.
+
+systemd tells all containers to stop within 0.1 s. A speaker that is stopped alone takes this long to exit.
+"""
 POLL_S: Final = 0.05
 
 

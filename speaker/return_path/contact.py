@@ -18,7 +18,10 @@ SILENT_MISSES: Final = 4
 UNKNOWN_ROUNDS: Final = 4
 """For how many rounds an answer, or a miss, says something about the gateway."""
 LOST_ROUNDS: Final = 20
-"""Longer than the others wait for a killed speaker, which may have been the only one to ask."""
+"""The rounds without a reply after which a gateway counts as LOST.
+
+Longer than the others wait for a killed speaker, which may have been the only one to ask.
+"""
 CONFIRMED_PERIOD: Final = 10
 """The rounds between two requests while other speakers confirm the gateway."""
 
@@ -29,7 +32,7 @@ class Sign(Enum):
     REPLY = auto()
     """The gateway's answer to a request."""
     BROADCAST = auto()
-    """From the gateway."""
+    """A broadcast from the gateway."""
     CONFIRMED = auto()
     """Another speaker's request, which says that the gateway answers."""
     UNCONFIRMED = auto()

@@ -24,7 +24,7 @@ _TAG: Final = b"mlb1"
 _TAG_OFFSET: Final = 42
 _MAC: Final = slice(46, 52)
 _PERIOD: Final = {4: 1, 6: 3}
-"""With IPv6 every node can ask, so none depends on the requests of another."""
+"""The rounds between two requests, by IP version. With IPv6 every node can ask, so none depends on the requests of another."""
 
 
 class Gateway:

@@ -17,7 +17,7 @@ from speaker.return_path import gateway, marks, precedence, rules
 from speaker.return_path.paths import PATHS_MAX, ReturnPath
 
 _LOCAL_ROUTE = 1, None
-"""Through the loopback interface, without a gateway."""
+"""The result of a route lookup for a local address: the loopback interface, without a gateway."""
 
 
 class ReturnPathKernel:

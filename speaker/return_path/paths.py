@@ -29,7 +29,7 @@ class ReturnPath(msgspec.Struct, frozen=True):
     gateway: IPAddress
     subnets: tuple[Network, ...]
     number: int
-    """Selects its mark and its routing table."""
+    """The path's index, which selects its mark and its routing table."""
     ranges: tuple[AddressRange, ...] = ()
     advertisements: tuple[str, ...] = ()
 

@@ -21,7 +21,10 @@ from speaker.return_path.marks import Marks, for_connections
 from speaker.return_path.paths import ReturnPath
 
 KIND: Final = Kind("inet", port=17476, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
-"""The lease only reveals that the table was deleted. The rules stay valid without a speaker."""
+"""The nftables table of the return paths.
+
+The lease only reveals that the table was deleted. The rules stay valid without a speaker.
+"""
 
 _ICMP: Final = {4: 1, 6: 58}
 _HOOKS: Final = {  # A chain that gets another priority needs another name.

@@ -16,7 +16,10 @@ from speaker.decide.world import World
 ENTRIES: Final = Path("/proc/sys/net/netfilter/nf_conntrack_count")
 LIMIT: Final = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 FULL_SHARE: Final = 0.9
-"""Entries expire in batches, so an overflowing table is not at its limit in every moment."""
+"""The fill level from which the conntrack table counts as full.
+
+Entries expire in batches, so an overflowing table is not at its limit in every moment.
+"""
 
 
 class FullConntrack:

@@ -17,10 +17,10 @@ from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.workloads import Unread, Workloads
 
 REQUESTS_PER_SECOND: Final = 50
-"""Of all speakers together."""
+"""The rate limit for reading Pods, of all speakers together."""
 RETRY_S: Final = 5.0
 FORBIDDEN_RETRY_S: Final = 30.0
-"""Fast failover reports the missing permission."""
+"""The pause after the API server has forbidden a read. Fast failover reports the missing permission."""
 
 
 class WorkloadReader:

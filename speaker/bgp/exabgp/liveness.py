@@ -23,7 +23,7 @@ SUSPECT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.5
 VERDICT_AFTER_S: Final = SEGMENT_INTERVAL_S + 1.0
 """How long the old connection may stay silent once the router has accepted a new one."""
 _KEEPALIVE_PROBES_MAX: Final = 127
-"""The most that Linux allows, so that the kernel gives the connection up as late as possible."""
+"""The TCP keepalive count: the most that Linux allows, so that it gives the connection up as late as possible."""
 _TCP_INFO: Final = struct.Struct("=2xB49xII")
 """tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv of linux/tcp.h; `x` skips the other bytes."""
 

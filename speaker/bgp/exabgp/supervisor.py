@@ -48,7 +48,10 @@ from speaker.processes.child import (
 
 PING_INTERVAL_S: Final = 10.0
 PING_TIMEOUT_S: Final = 15.0
-"""On a CPU-starved host, a hundred sessions keep ExaBGP busy for more than 5 s; killing it would end them all."""
+"""How long ExaBGP may take to answer.
+
+On a CPU-starved host, a hundred sessions keep ExaBGP busy for more than 5 s; killing it would end them all.
+"""
 RELOAD_RETRY_S: Final = 0.03
 RELOAD_TIMEOUT_S: Final = 15.0
 STDERR_WAIT_S: Final = 0.2
@@ -94,7 +97,7 @@ class Supervisor:
 
         # The pipes.
         self._writer: asyncio.StreamWriter | None = None
-        """None while ExaBGP is not running."""
+        """The pipe for commands; None while ExaBGP is not running."""
         self._lines_read = 0
         self._line_received = asyncio.Event()
         self._routes_acknowledged = asyncio.Event()

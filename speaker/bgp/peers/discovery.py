@@ -18,10 +18,16 @@ from config.model import InterfaceName
 SOLICITATION_TYPE: Final = 133
 ADVERTISEMENT_TYPE: Final = 134
 HOP_LIMIT: Final = 255
-"""Forwarding decrements the hop limit, so a packet with this value originated on the link (RFC 4861 section 3.1)."""
+"""The hop limit of neighbor discovery messages.
+
+Forwarding decrements the hop limit, so a packet with this value originated on the link (RFC 4861 section 3.1).
+"""
 SOLICITATION: Final = bytes([SOLICITATION_TYPE]) + bytes(7)
 ADVERTISEMENT: Final = bytes([ADVERTISEMENT_TYPE]) + bytes(15)
-"""No lifetime, no prefix, no parameter (RFC 4861 section 4.2); the kernel fills in the checksum."""
+"""The Router Advertisement that we send.
+
+No lifetime, no prefix, no parameter (RFC 4861 section 4.2); the kernel fills in the checksum.
+"""
 ALL_NODES: Final = IPv6Address("ff02::1")
 ALL_ROUTERS: Final = IPv6Address("ff02::2")
 ADVERTISEMENT_INTERVAL_S: Final = 4.0

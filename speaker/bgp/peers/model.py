@@ -80,7 +80,7 @@ class PeeringSet(msgspec.Struct, frozen=True):
 
     peerings: tuple[Peering, ...] = ()
     problems: tuple[Problem, ...] = ()
-    """A problem of severity error says why its peer has no session."""
+    """The peers' errors and warnings. A problem of severity error says why its peer has no session."""
     elsewhere: frozenset[PeerName] = frozenset()
     """The peers whose nodeSelectors exclude this node."""
     unnumbered: Mapping[InterfaceName, IPv6Address] = msgspec.field(default_factory=lambda: MappingProxyType({}))

@@ -36,7 +36,7 @@ BLOCK_MAX_S: Final = 60.0
 START_BLOCK_MAX_S: Final = 10.0
 """The longest block after the speaker's start. A router that runs BFD only after BGP has to wait that long."""
 PROBE_DELAY_S: Final = 2.0
-"""From a failure to the first probe. It doubles with each failure that follows the previous one within FLAP_WINDOW_S."""
+"""The delay from a BFD failure to the first TCP probe. It doubles with each further failure within FLAP_WINDOW_S."""
 FLAP_WINDOW_S: Final = 2 * BLOCK_MAX_S
 PROBE_INTERVAL_S: Final = 1.0
 REPORT_AFTER_S: Final = 30.0

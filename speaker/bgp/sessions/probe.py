@@ -22,7 +22,7 @@ from speaker.bgp.model import Neighbor
 from speaker.bgp.sessions.health import ConnectResult
 
 TIMEOUT_S: Final = 4.0
-"""The kernel needs 3 s to give up on ARP or NDP resolution."""
+"""The timeout of one connection attempt. The kernel needs 3 s to give up on ARP or NDP resolution."""
 _TCP_MD5SIG: Final = 14  # linux/tcp.h; the socket module does not name these.
 _IP_MINTTL: Final = 21
 _IPV6_MINHOPCOUNT: Final = 73

@@ -26,7 +26,10 @@ FRR_K8S: Final = "frr-k8s"
 DEFAULT_VRF: Final = "default"
 GAUGE: Final = "gauge"
 COUNTER: Final = "unknown"
-"""Not "counter", because prometheus_client would add the suffix `_total` to MetalLB's names."""
+"""The Prometheus type of our counters.
+
+Not "counter", because prometheus_client would add the suffix `_total` to MetalLB's names.
+"""
 
 
 class Series(NamedTuple):
@@ -42,7 +45,7 @@ class SessionName(NamedTuple):
 
     address: str
     vrf: str | None
-    """None omits the label `vrf`."""
+    """The value of the label `vrf`; None omits it."""
     suffix: str
     """Appended to the address if another session has the same address and VRF. For BGP, the BGPPeer's name."""
 
@@ -103,7 +106,7 @@ EXTRA_GAUGES: Final[Mapping[str, str]] = {
 }
 """The help texts of the gauges that do not fit a Series: one needs the announcer, and the other has extra labels."""
 EXTRA_LABELS: Final[Mapping[str, tuple[str, ...]]] = {NOTIFICATION: ("code", "meaning")}
-"""For the generated reference of metrics."""
+"""The further labels of some metrics, for the generated reference."""
 
 
 class SessionMetrics(Collector):

@@ -19,9 +19,15 @@ from speaker.gossip.hosts.host_watch import CHECKERS
 from speaker.inputs.stores import Stores
 
 DELAY_S: Final = 0.5
-"""Announcements and rules come first. They need no API server, and would have to share the CPU with the handshakes."""
+"""The delay before reconnecting.
+
+Announcements and rules come first. They need no API server, and would have to share the CPU with the handshakes.
+"""
 SPEAKERS_PER_SECOND: Final = 50
-"""The speakers reconnect in the order of their names, to spare the remaining servers. Those that mark Pods come first."""
+"""The cluster-wide rate of reconnections.
+
+The speakers reconnect in the order of their names, to spare the remaining servers. Those that mark Pods come first.
+"""
 
 
 class DeadApiServers:

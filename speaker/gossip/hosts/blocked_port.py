@@ -19,9 +19,9 @@ from speaker.gossip.membership import Membership
 
 CHECK_S: Final = 10.0
 CONFIRM_S: Final = 60.0
-"""Longer than Kubernetes takes to mark a node NotReady."""
+"""How long the port must seem blocked before a warning: longer than Kubernetes takes to mark a node NotReady."""
 REPEAT_S: Final = 600.0
-"""Events expire after an hour."""
+"""The interval between repeated warnings. Events expire after an hour."""
 PEERS_MAX: Final = 3
 """How many of the missing speakers are probed and named."""
 

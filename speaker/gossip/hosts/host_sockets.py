@@ -34,7 +34,10 @@ class Pings(Protocol):
 
 
 OpenPings: TypeAlias = Callable[[int], Pings]
-"""Takes the identifier of the echo requests. Unless it is 0, other ICMP from the host is ignored."""
+"""Opens the sockets of one host probe.
+
+Takes the identifier of the echo requests. Unless it is 0, other ICMP from the host is ignored.
+"""
 
 
 class PingSockets:

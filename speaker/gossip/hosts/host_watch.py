@@ -30,13 +30,13 @@ CHECKERS: Final = 3
 WITNESSES: Final = 12
 PROBES_MAX: Final = 16
 TOLD_PER_SECOND: Final = 50
-"""Findings are repeated so rarely that a checker sends about this many a second."""
+"""About how many messages a second a speaker may send to repeat its probe results."""
 MESSAGE_MAX: Final = 1000
 """The bytes of node names in one message."""
 ENTRY_BYTES: Final = 18
 """What a host takes in a message beside its name: its state and the punctuation."""
 PAUSE_S: Final = 0.25
-"""Between two probes of a host; once its speaker is lost, between those of all checkers together."""
+"""The pause between two probes of a host; once its speaker is lost, between those of all checkers together."""
 TURN_S: Final = 1.0
 """How long a speaker waits for those before it."""
 FRESH_S: Final = 2.0

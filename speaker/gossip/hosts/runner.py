@@ -27,7 +27,7 @@ FOLLOW_ROUNDS: Final = 12
 """How long a followed address may take to reply; a slow link is no reason to stop standing in."""
 SENDS_AT_ONCE: Final = 32
 NOTICE_COPIES: Final = 3
-"""A shutdown notice is a datagram, and nobody acknowledges it."""
+"""How often a shutdown notice is sent. A shutdown notice is a datagram, and nobody acknowledges it."""
 
 
 class Hosts:

@@ -44,12 +44,12 @@ from speaker.health.messages import ProbeFailed, ProbePassed, ProbeRequest
 BURST: Final = (15, 3, 3, 3)
 """The SYNs of one round for the canary, and for each further Service."""
 EVIDENCE: Final = 24
-"""SYNs answered through controls while none is through the suspect. For equally good nodes the chance is below 2 ** -24."""
+"""How many SYNs must pass through other nodes, and none through the suspect. By chance, that is rarer than 2 ** -24."""
 EVIDENCE_OTHER_IPS: Final = 3
-"""With fewer for other IPs than the canary's, the verdict is only about that IP."""
+"""How many control replies for other IPs than the canary's extend a verdict from that one IP to the whole scope."""
 FAILED_ROUNDS: Final = 5
 FAILED_ROUNDS_UNPROVEN: Final = 15
-"""For a path that has not worked yet: kube-proxy may still be programming a new Service."""
+"""The limit of failed rounds for a path that has not worked yet: kube-proxy may still be programming a new Service."""
 BURSTS_MAX: Final = 20
 BURSTS_IN_VAIN: Final = 3
 """SUSPECT ends after this many bursts in a row of which no control was answered."""

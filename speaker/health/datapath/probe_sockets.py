@@ -24,7 +24,7 @@ from speaker.health.datapath.trace_sockets import TraceWatch
 _TCP_OFFSET: Final = {4: 34, 6: 54}
 _DESTINATION_PORT_OFFSET: Final = 2
 _ACKNOWLEDGMENT_OFFSET: Final = 8
-"""These two count from the start of the TCP header."""
+"""The offsets of this field and the one above count from the start of the TCP header."""
 _NEIGHBOR_REPLIES: Final = {
     4: [(bpf.LOAD_HALF, bpf.OPCODE_OFFSET, arp.REPLY)],
     6: [(bpf.LOAD_BYTE, bpf.NEXT_HEADER_OFFSET, ndp.ICMPV6), (bpf.LOAD_BYTE, bpf.ICMP_TYPE_OFFSET, ndp.ADVERTISEMENT)],

@@ -31,7 +31,10 @@ from speaker.health.datapath.targets import ProbeGroup
 REMEMBERED: Final = 8
 """How many of the last traces count."""
 TAKEN_MIN: Final = 2
-"""A single trace may just have been between the two hooks when the speaker looked."""
+"""How many traces must miss nftables before it counts as bypassed.
+
+A single trace may just have been between the two hooks when the speaker looked.
+"""
 
 
 class Reach(Enum):

@@ -59,7 +59,7 @@ class LinkWatch:
         self.api_ips: frozenset[IPAddress] = frozenset()
         """The API server's IPs that this node holds."""
         self._gateways: gateways.Gateways | None = frozenset()
-        """None while they are being read for the first time."""
+        """The default gateways; None while they are being read for the first time."""
         self._bare: Mapping[int, Link] | None = None
         """The links without the fields derived from their addresses."""
         self.synced = False

@@ -19,7 +19,7 @@ from metallb_py.kernel.packets.syn import Flow, Outcome
 from metallb_py.kernel.timer import wait_until
 
 TRIES: Final = 8
-"""Each has its own source port, so that they do not all go to one endpoint."""
+"""How many SYNs a probe sends. Each has its own source port, so that they do not all go to one endpoint."""
 TRY_S: Final = 0.25
 """How long to wait after each try. Replies to earlier tries still count."""
 _PROTOCOLS: Final = {4: Protocol.TCP, 6: Protocol.TCP6}

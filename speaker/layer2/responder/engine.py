@@ -42,7 +42,7 @@ PRECISE_FILTER_MAX = 64
 PRECISE_AFTER_S = 0.1
 """How long a larger set must stay unchanged before its precise filter is compiled."""
 MAX_INTERFACES: Final = 200
-"""Each link needs a socket or two, and a process may have only 1,024 of them."""
+"""The most interfaces to announce on. Each link needs a socket or two, and a process may have only 1,024 of them."""
 TOO_MANY: Final = f"only the {MAX_INTERFACES} oldest usable interfaces of a node announce"
 LISTEN_FIRST_S: Final = 0.02
 """How long an interface outside an IP's subnet waits before it announces the IP.

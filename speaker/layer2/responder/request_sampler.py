@@ -25,7 +25,7 @@ SAMPLE_INTERVAL_S: Final = 1.0
 IDLE_INTERVAL_S: Final = 10.0
 """The interval after an empty sample. Requests wait in the buffer meanwhile."""
 BUFFER_OCTETS: Final = 1 << 15
-"""Enough for a few dozen requests."""
+"""The size of the socket's receive buffer: enough for a few dozen requests."""
 MAX_ADDRESSES: Final = 4096
 """How many IPs to remember; the least recently requested one is evicted."""
 

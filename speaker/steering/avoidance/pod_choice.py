@@ -20,9 +20,9 @@ from speaker.steering.avoidance.redirect_table import Caches
 from speaker.steering.avoidance.workloads import pod_name, workload_of
 
 REPLACEMENTS_MAX: Final = 8
-"""For one port of a Pod. Each node chooses other ones, so the load still spreads."""
+"""The most replacements for one port of a Pod. Each node chooses other ones, so the load still spreads."""
 PORTS_MAX: Final = 2_000
-"""For all lost Pods together, which bounds the size of the rules."""
+"""The most redirected ports of all lost Pods together, which bounds the size of the rules."""
 
 
 class Listing(NamedTuple):
@@ -32,7 +32,7 @@ class Listing(NamedTuple):
     pod: tuple[str, str]
     node: str | None
     address: str
-    """As written, which may be no IP."""
+    """The endpoint's address as written, which may be no IP."""
     ready: bool
     ports: frozenset[int]
 

@@ -15,7 +15,7 @@ from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.endpoints import Redirects, ServiceRedirects
 
 WORK_PER_STEP: Final = 5_000
-"""In pairs of a port and an endpoint, each of which takes a few microseconds."""
+"""The size of a batch, in pairs of a port and an endpoint. Each takes a few microseconds."""
 _WORK_PER_SERVICE: Final = 10
 
 

@@ -33,7 +33,7 @@ NO_PROBE_PASSED: Final = (
 )
 _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 _ELSEWHERE: Final = "it is on another segment"
-"""This reason is not reported, because the node may well hold a share there."""
+"""Why a node outside this segment has no share. This reason is not reported, because the node may well hold a share there."""
 
 
 class Inputs(msgspec.Struct, frozen=True):
@@ -45,7 +45,7 @@ class Inputs(msgspec.Struct, frozen=True):
     services: tuple[Service, ...]
     """The Service and those that share its IPs. One division serves them all."""
     examples: tuple[tuple[Service, int], ...]
-    """One of the `services` for all that every node advertises alike, with their number. There are usually few."""
+    """One example of each group of `services` that are advertised alike, with the group's size. There are usually few."""
     links: tuple[Link, ...]
     """This node's interfaces to the routers."""
 

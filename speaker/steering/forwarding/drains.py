@@ -24,11 +24,11 @@ from speaker.decide.promises import FORWARD_TO_LOST_S
 ROUND_S: Final = 2.0
 """How often draining nodes count and report. It is also the time that a running speaker gets to change its rules."""
 CATCH_UP_S: Final = 10.0
-"""The time that a starting or stalled speaker gets for that."""
+"""The time that a starting or stalled speaker gets to update its rules."""
 IDLE_S: Final = 600
 """A connection that is silent for this long is no longer passed on."""
 DIRECT_RETURN_IDLE_S: Final = 3 * 3600
-"""The same with direct server return, where buckets move without a fault. It exceeds TCP's default keepalive time."""
+"""The idle timeout with direct server return, where buckets move without a fault. It exceeds TCP's default keepalive time."""
 
 
 class DrainFault(Enum):
@@ -49,9 +49,12 @@ class Drain:
     since: float
     heard_at: float
     is_guess: bool = True
-    """False once this speaker has seen it lose buckets, or has been told that it drains."""
+    """Whether it is unconfirmed that the node drains.
+
+    False once this speaker has seen it lose buckets, or has been told that it drains.
+    """
     connections: int | None = None
-    """As it has last reported."""
+    """The number of connections that the node has last reported."""
     has_unreliable_link: bool = False
     fault: DrainFault | None = None
     fault_at: float = math.inf
@@ -84,7 +87,7 @@ class Progress(Enum):
     SERVING = auto()
     """It has connections, or may still get some."""
     EMPTY = auto()
-    """It has none and says so, but keeps its rules."""
+    """It has no connections and says so, but keeps its rules."""
     DONE = auto()
 
 

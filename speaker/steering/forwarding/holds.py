@@ -15,9 +15,9 @@ from speaker.steering.forwarding.itineraries import Policies, Policy
 from speaker.steering.forwarding.orders import RulesLoaded
 
 HOLD_S: Final = 5.0
-"""The longest hold. It is only for an nft that hangs."""
+"""The longest that an announcement waits for its rules. It is only for an nft that hangs."""
 LOAD_S: Final = 1.5
-"""The last part of it is for loading, so no answer is awaited then."""
+"""The last part of HOLD_S, which is reserved for loading the rules, so that no answer is awaited then."""
 
 
 class Holds:

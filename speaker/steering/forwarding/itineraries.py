@@ -69,12 +69,12 @@ class Lap(msgspec.Struct, frozen=True):
     size: int = 0
 
     outdated: Hop | None = None
-    """The first exception: a draining node with outdated rules. It gets a packet that has seen all others."""
+    """A draining node with outdated rules. Instead of `next`, it gets a packet that has seen all other nodes."""
     outdated_is_next: bool = False
     """Whether that node would be `next` if its rules were not outdated."""
 
     final: Hop | None = None
-    """The second, only on the holder: the node that should end the lap. It gets a packet that comes back too early."""
+    """Only on the holder: the node that should end the lap. Instead of `next`, it gets a packet that comes back too early."""
 
 
 class Itinerary(msgspec.Struct, frozen=True):

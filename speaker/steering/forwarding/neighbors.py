@@ -39,7 +39,7 @@ class Neighbors:
         self._world = world
         self._last_health: dict[NodeName, NodeHealth] = {}
         self._itineraries: dict[_ItinerariesKey, ItinerariesByDevice] = {}
-        """This and the next three are caches, because each step asks about every IP."""
+        """A cache of next hops. The next three attributes are caches too, because each step asks about every IP."""
         self._node_ips: dict[int, frozenset[IPAddress]] = {}
         self._announcing: dict[PoolName | None, list[Link]] = {}
         self._links: dict[IPAddress, list[Link]] = {}

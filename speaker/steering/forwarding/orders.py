@@ -20,7 +20,7 @@ class Order(msgspec.Struct, frozen=True):
     """
 
     policies: Policies | None = None
-    """None while the rules must stay as they are."""
+    """The forwarding policy to load for each IP; None while the rules must stay as they are."""
     fresh: Mapping[IPAddress, BucketSet] = {}
     """The buckets in which this node has no older connections, so that their itineraries need not wait for seeding."""
     to_count: Mapping[IPAddress, BucketSet] = {}

@@ -61,7 +61,7 @@ class PhaseEvent(Enum):
     CANNOT_FORWARD = auto()
     PLAN_COMPLETE = auto()
     NO_INHERITED_RULES = auto()
-    """There were none, or they have been replaced."""
+    """The previous speaker left no rules, or they have been replaced."""
     RULES_AWAIT_PROBE = auto()
     RULES_COMPLETE = auto()
     UPDATES_FAIL = auto()

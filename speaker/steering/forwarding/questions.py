@@ -37,7 +37,7 @@ class Questions:
         self._me = me
         self._open: dict[NodeName, _Question] = {}
         self._asked: dict[NodeName, set[IPAddress]] = defaultdict(set)
-        """All that was asked since no question was open. Nodes name each other, so the asking would otherwise never end."""
+        """The IPs that each node was asked about in this series of queries. Nodes name each other, so it would otherwise never end."""
         self._repeat_at = 0.0
         self._rejoin_by: float | None = None
 

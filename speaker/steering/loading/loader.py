@@ -78,7 +78,7 @@ class Loader:
         self._own_addresses: Collection[IPAddress] = ()
 
         self._content: _Content | None = _EMPTY
-        """None while the table is a previous speaker's."""
+        """The inputs of the loaded table; None while it is a previous speaker's."""
         self._completed: Policies | None = None
         """The last policies, if they are wholly in effect."""
         self._seeding = Seeding()

@@ -21,7 +21,10 @@ SLOW_S: Final = 1.0
 UNANSWERED_S: Final = 10.0
 FAST_ATTEMPTS: Final = 10
 SLOW_ATTEMPTS: Final = 50
-"""The attempts of a test follow each other fast, then slowly, and in the end every UNANSWERED_S."""
+"""How many attempts are made before the slowest pace begins.
+
+The attempts of a test follow each other fast, then slowly, and in the end every UNANSWERED_S.
+"""
 DISCOVERIES: Final = 3
 """How many answered attempts ask for all MAC addresses, in case an answer is lost."""
 DROPPED_MAX: Final = 8

@@ -16,7 +16,10 @@ from speaker.steering.pod_networks import NetworkSet
 
 KIND: Final = Kind("inet", port=17474, lease_s=10, hook="type filter hook prerouting priority -310")
 MASQUERADE_MARK: Final = "0x4000"
-"""kube-proxy masquerades packets with this mark. With iptables it also accepts them; with nftables it opens no firewall at all."""
+"""The packet mark that requests source NAT.
+
+kube-proxy masquerades packets with this mark. With iptables it also accepts them; with nftables it opens no firewall at all.
+"""
 
 _HOOKS: Final = {
     "arriving": "type nat hook prerouting priority -105",  # Before kube-proxy: the first DNAT wins.

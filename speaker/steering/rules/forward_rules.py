@@ -60,7 +60,10 @@ SWEEP_S: Final = 5
 An element stops matching when it expires or is deleted, but takes room until the next sweep. So this must not be much longer.
 """
 _KNOWN: Final = ("open", "opening", "closing")
-"""Three sets, so that neither a SYN flood nor connections that have ended take the room of open ones."""
+"""The nftables sets of this node's connections.
+
+Three sets, so that neither a SYN flood nor connections that have ended take the room of open ones.
+"""
 _CLOSING: Final = frozenset({"FIN_WAIT", "CLOSE_WAIT", "LAST_ACK"})
 
 
