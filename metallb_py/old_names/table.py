@@ -206,7 +206,6 @@ NEW_MEMBERS = {
         "Path": "speaker.health.datapath.path:DataPath",
     },
     "speaker.health.datapath.prober": {"Pace": "ProbePace", "Prober": "DataPathProber"},
-    "speaker.health.flapping": {"State": "FlapState"},
     "speaker.health.impairments": {"Kind": "ImpairmentKind"},
     "speaker.health.report": {"Report": "HealthReport"},
     "speaker.layer2.defense": {"Lost": "OwnershipLost"},

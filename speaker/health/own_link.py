@@ -23,7 +23,7 @@ from typing import Final
 
 from config.model import NodeName
 from speaker.health import tally
-from speaker.health.flapping import Flaps, FlapState
+from speaker.health.flapping import Flaps
 from speaker.health.messages import LinkQuery, LinkReport
 from speaker.health.tally import Loss, Tally
 from speaker.health.witness_log import WitnessLog
@@ -77,7 +77,7 @@ class OwnLink:
     @property
     def is_flapping(self) -> bool:
         """Whether the link keeps failing."""
-        return self._flaps.state is FlapState.FLAPPING
+        return self._flaps.is_flapping
 
     # When to ask the witnesses
 

@@ -17,7 +17,7 @@ from speaker.decide.world import Link, World
 from speaker.health import impairments, witnesses
 from speaker.health.datapath.probe_sockets import DataPathSockets
 from speaker.health.exchange import HealthExchange
-from speaker.health.flapping import Flaps, FlapState
+from speaker.health.flapping import Flaps
 from speaker.health.impairments import Impairment, ImpairmentKind
 from speaker.health.local import is_live
 from speaker.health.messages import LinkQuery, LinkReport, Message
@@ -193,7 +193,7 @@ class Reliability:
 
     def _suspicions(self, now: float) -> dict[ImpairmentKind, Impairment]:
         suspected = {}
-        if self._lost_contacts.state is FlapState.FLAPPING:
+        if self._lost_contacts.is_flapping:
             suspected[ImpairmentKind.LINK_FLAPPING] = impairments.UNLOCATED_FLAPPING
         share = self._ping_loss.share_to_report(now)
         if share is not None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from speaker.health.flapping import WINDOW_S, Flaps, FlapState
+from speaker.health.flapping import WINDOW_S, Flaps
 
 
 def after(*outages, now, down_since=None):
@@ -13,37 +13,35 @@ def after(*outages, now, down_since=None):
     return flaps
 
 
-@pytest.mark.parametrize(("up_s", "state"), [(WINDOW_S - 1, FlapState.FLAPPING), (WINDOW_S + 1, FlapState.WARNED)])
-def test_a_second_outage_is_a_flap_only_within_the_window(up_s, state):
+@pytest.mark.parametrize(("up_s", "is_flapping"), [(WINDOW_S - 1, True), (WINDOW_S + 1, False)])
+def test_a_second_outage_is_a_flap_only_within_the_window(up_s, is_flapping):
     ended_at = 20 + up_s + 5
-    assert after((15, 20), (20 + up_s, ended_at), now=ended_at).state is state
+    assert after((15, 20), (20 + up_s, ended_at), now=ended_at).is_flapping is is_flapping
 
 
-def test_the_first_outage_is_no_flap_and_is_forgotten():
-    assert after((15, 20), now=20).state is FlapState.WARNED
-    assert after((15, 20), now=20).wake_at == 20 + WINDOW_S
-    assert after((15, 20), now=20 + WINDOW_S).state is FlapState.STEADY
+def test_the_first_outage_is_no_flap():
+    assert not after((15, 20), now=20).is_flapping
 
 
 def test_two_views_of_one_outage_count_once():
-    assert after((15, 20), (16, 21), now=21).state is FlapState.WARNED
+    assert not after((15, 20), (16, 21), now=21).is_flapping
 
 
 def test_an_outage_from_before_the_start_does_not_count():
-    assert after((-1, 5), now=5).state is FlapState.STEADY
+    assert not after((-1, 5), (15, 20), now=20).is_flapping
 
 
 def test_flapping_ends_when_the_link_has_lasted_as_long_as_before():
     outages = (15, 20), (30, 35)
-    assert after(*outages, now=44).state is FlapState.FLAPPING
+    assert after(*outages, now=44).is_flapping
     assert after(*outages, now=44).wake_at == 45
-    assert after(*outages, now=45).state is FlapState.WARNED
+    assert not after(*outages, now=45).is_flapping
 
 
 @pytest.mark.parametrize(
-    ("down_since", "now", "state"),
-    [(30, 33, FlapState.FLAPPING), (30, 500, FlapState.FLAPPING), (16, 33, FlapState.WARNED), (90, 93, FlapState.STEADY)],
+    ("down_since", "now", "is_flapping"),
+    [(30, 33, True), (30, 500, True), (16, 33, False), (90, 93, False)],
     ids=["second", "long second", "the same", "too late"],
 )
-def test_a_second_outage_counts_before_it_ends(down_since, now, state):
-    assert after((15, 20), now=now, down_since=down_since).state is state
+def test_a_second_outage_counts_before_it_ends(down_since, now, is_flapping):
+    assert after((15, 20), now=now, down_since=down_since).is_flapping is is_flapping
