@@ -44,7 +44,7 @@ _PROXY_STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 _NO_REPORT: Final = NodeHealth()
 
 
-class _Entry(NamedTuple):
+class _StageEntry(NamedTuple):
     stage: Stage
     since: float
 
@@ -56,7 +56,7 @@ class Reboots:
         self.stages: dict[NodeName, Stage] = {}
         """The stages that are within their limit."""
         self.wake_at: float | None = None
-        self._entries: dict[NodeName, _Entry] = {}
+        self._entries: dict[NodeName, _StageEntry] = {}
 
     def step(self, world: World, peers: PeerTable, in_use: Container[str | None], now: float) -> None:
         """Move each node to its next stage. `in_use` has the missing nodes on which an endpoint is in use."""
@@ -65,7 +65,7 @@ class Reboots:
             if stage is None:
                 self._entries.pop(node, None)
             elif node not in self._entries or self._entries[node].stage is not stage:
-                self._entries[node] = _Entry(stage, now)
+                self._entries[node] = _StageEntry(stage, now)
 
         self.stages = {}
         deadlines = []
