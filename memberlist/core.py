@@ -241,7 +241,7 @@ class Core:
                 self.members.leave(now)
                 self._leave_unreported = True
             case UpdateMeta(meta=meta):
-                self.members.set_meta(meta, hold=self._is_cut_off(now))
+                self.members.set_meta(meta, hold=self._must_hold_meta(now))
             case BePatient():
                 self._patience_reason = event.reason
                 self._asks_others_for_patience = event.ask_others
@@ -328,7 +328,7 @@ class Core:
         """
         # Only the few members that check a suspect's host notice a slow link, so they tell the others.
         found_slow_link = self._safeguards is not None and self._safeguards.found_slow_link
-        self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link, hold=self._is_cut_off(now))
+        self.members.ask_patience(asks=self._asks_others_for_patience or found_slow_link, hold=self._must_hold_meta(now))
         reactions = self._react_to_changes(effects, now)
         effects += reactions
         effects += self._send_urgent(now)
@@ -337,7 +337,8 @@ class Core:
             effects += self._report_starvation(now)
         return effects
 
-    def _is_cut_off(self, now: float) -> bool:
+    def _must_hold_meta(self, now: float) -> bool:
+        """Return whether new metadata must wait, because its incarnation would refute a true suspicion."""
         return self._safeguards is not None and self._safeguards.is_cut_off(now)
 
     def _report_starvation(self, now: float) -> list[Effect]:

@@ -115,7 +115,7 @@ class Safeguards:
         return self._waited_s(self.heard_at, now) >= self._timeout_s
 
     def is_cut_off(self, now: float) -> bool:
-        """Return whether this member misses others and hears nobody. It may still be heard, but could not serve."""
+        """Return whether a member is suspected or newly dead, and no packet has arrived for a whole suspicion timeout."""
         return bool(self._died_at or self._members.suspects()) and self.hears_nobody(now)
 
     def doubts(self, verdict: Dead, now: float) -> bool:

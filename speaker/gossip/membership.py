@@ -242,7 +242,7 @@ class Membership:
         return float("inf") if heard_at is None else heard_at
 
     def is_cut_off(self, now: float) -> bool:
-        """Return whether this speaker seems to have no contact with the others."""
+        """Return whether the partition guard holds takeovers, or all members have been silent for nearly `patience_s`."""
         if self._partition.guard.isolation:
             return True
         if not self.peers.members:

@@ -144,7 +144,7 @@ class Steering:
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare for another announcement of these IPs."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self._forwarder.announcing(addresses, self._now(), cut_off=self._is_cut_off())
+            self._forwarder.announcing(addresses, self._now(), cut_off=self._hears_no_host_or_client())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
@@ -223,7 +223,7 @@ class Steering:
         problem = self.kernel.proxy_problem or self.kernel.forwarding_problem
         self._forwarder.advance(PhaseEvent.CANNOT_FORWARD if problem else PhaseEvent.CAN_FORWARD, self._now())
 
-    def _is_cut_off(self) -> bool:
+    def _hears_no_host_or_client(self) -> bool:
         """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
         hears_no_client = self.kernel.loader.hears_clients is False or not self._forwarder.phase.can_forward
         return hears_no_client and self._peers.is_alone()
@@ -247,7 +247,7 @@ class Steering:
         avoider = self._avoider
         before = (avoider.redirects, avoider.avoided, avoider.in_use)
         with self._observer.failures.isolate("traffic steering", "avoiding endpoints"):
-            self._avoid(cut_off=self._is_cut_off())
+            self._avoid(cut_off=self._hears_no_host_or_client())
         if (avoider.redirects, avoider.avoided, avoider.in_use) != before:
             self._step_unless_deferred()
 
@@ -265,7 +265,7 @@ class Steering:
     def _decide(self, now: float) -> None:
         forwarder = self._forwarder
         self._follow_support()
-        cut_off = self._is_cut_off()
+        cut_off = self._hears_no_host_or_client()
         order = forwarder.step(now, cut_off=cut_off)
         self._send()
         self._avoid(cut_off=cut_off)
