@@ -52,7 +52,9 @@ class Dropouts:
         else:
             self._link_failed_until = min(self._link_failed_until, now)
 
-        if link_fails and dead_count:
+        # A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
+        may_be_deaf = has_carrier and hears_nobody and bool(self._peers.members)
+        if link_fails and dead_count and not may_be_deaf:
             self.is_away = True
         elif not link_fails and self._peers.members:
             self.is_away = False
