@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-from config.model import IPAddress, NodeName
+from config.model import IPAddress, NodeName, ServiceKey
 from config.text import join_limited
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
@@ -79,10 +79,18 @@ class Reporter:
             for key in sorted(redirects.over_limit.keys() - self._redirects.over_limit.keys()):
                 note = f"New connections may reach a failed node until Kubernetes notices: {redirects.skipped[key]}"
                 self._recorder.emit(redirects.over_limit[key], "Warning", "EndpointsNotAvoided", note)
+        self._report_cluster_ips(redirects.cluster_ips.services)
         self._avoided = avoided
         self._redirects = redirects
         self._metrics.services.labels("steered").set(len(redirects.steered))
         self._metrics.services.labels("skipped").set(len(redirects.skipped))
+
+    def _report_cluster_ips(self, services: set[ServiceKey]) -> None:
+        before = self._redirects.cluster_ips.services
+        if services and not before:
+            self._log.warning("cluster_ips_redirected", services=join_limited(sorted(services), SERVICES_SHOWN))
+        elif before and not services:
+            self._log.info("cluster_ips_no_longer_redirected")
 
     def _report_newly_avoided(self, node: NodeName, reason: str, redirects: Redirects, *, with_event: bool) -> None:
         steered_count = len(redirects.steered)

@@ -256,6 +256,8 @@ def _completed(document: Json) -> Json:
     metadata, spec, status = document["metadata"], document["spec"], document.setdefault("status", {"loadBalancer": {}})
     spec.setdefault("ipFamilyPolicy", "SingleStack")
     cluster_ips = [_CLUSTER_IPS[family] for family in spec.setdefault("ipFamilies", ["IPv4"])]
+    if len(spec.get("clusterIPs", ())) == len(cluster_ips):
+        cluster_ips = spec["clusterIPs"]
     spec["clusterIPs"] = ["None"] if spec.get("clusterIP") == "None" else cluster_ips
     spec["clusterIP"] = spec["clusterIPs"][0]
     spec["ports"] = [{"protocol": "TCP", "targetPort": one["port"]} | one for one in spec["ports"]]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
 from itertools import chain
@@ -45,6 +45,15 @@ class PodRedirects(msgspec.Struct):
     """The Pods that are not replaced, and why."""
 
 
+class ClusterIpRedirects(msgspec.Struct):
+    """The redirects for connections to cluster IPs; see cluster_ips.py."""
+
+    backends: dict[Frontend, tuple[Backend, ...]] = {}
+    flows: dict[tuple[Frontend, IPAddress], NodeName] = {}
+    """The DNS flows to avoided endpoints, each with its node. No other flow through a cluster IP is deleted."""
+    services: set[ServiceKey] = set()
+
+
 class Redirects(msgspec.Struct):
     """The redirects for the Services that have an endpoint on an avoided node."""
 
@@ -59,16 +68,22 @@ class Redirects(msgspec.Struct):
     over_limit: dict[ServiceKey, ObjectReference] = {}
     """Those of them that exceed a limit."""
     pods: PodRedirects = msgspec.field(default_factory=PodRedirects)
+    cluster_ips: ClusterIpRedirects = msgspec.field(default_factory=ClusterIpRedirects)
 
     @property
     def all_backends(self) -> dict[Frontend, tuple[Backend, ...]]:
-        """The replacement backends of all redirected frontends, both external IPs and Pod IPs."""
-        return self.backends | self.pods.backends
+        """The replacement backends of all redirected frontends: cluster IPs, external IPs and Pod IPs."""
+        return self.cluster_ips.backends | self.backends | self.pods.backends
+
+    @property
+    def all_own_only(self) -> set[Frontend]:
+        """The frontends that are redirected only for this node and its Pods."""
+        return self.own_only | self.cluster_ips.backends.keys()
 
     @property
     def all_flows(self) -> dict[FlowGroup, NodeName]:
-        """All flows to avoided endpoints, both through external IPs and directly to Pod IPs."""
-        return dict(chain(self.flows.items(), self.pods.flows.items()))
+        """All flows to avoided endpoints, both through Services and directly to Pod IPs."""
+        return dict(chain(self.flows.items(), self.cluster_ips.flows.items(), self.pods.flows.items()))
 
     def still_valid(self, wanted: Redirects) -> bool:
         """Return whether there are redirects, and all lead only to endpoints that are still wanted."""
@@ -153,12 +168,7 @@ def redirects_of(
     if limit := _exceeded_limit(endpoint_counts, size):
         return ServiceRedirects(Redirects(skipped={key: limit}, over_limit={key: reference}), 0, reference)
 
-    redirects = Redirects()
-    for address in addresses:
-        family = f"IPv{address.version}"
-        parts = [_read(endpoint_slice, avoided) for endpoint_slice in slices if endpoint_slice.address_type == family]
-        for port in ports:
-            _add(redirects, address, port, parts)
+    redirects = without(service, addresses, slices, lambda endpoint: endpoint.node_name in avoided)
     if service.spec.external_traffic_policy == "Local":
         redirects.own_only.update(redirects.backends)
     elif redirects.backends:
@@ -167,6 +177,19 @@ def redirects_of(
         redirects.skipped[key] = "no ready TCP or UDP endpoint would remain"
     _keep_flows(redirects, earlier)
     return ServiceRedirects(redirects, size, reference)
+
+
+def without(
+    service: Service, addresses: Iterable[IPAddress], slices: Collection[EndpointSlice], is_avoided: Callable[[Endpoint], bool]
+) -> Redirects:
+    """Return the backends of each port of these IPs without the avoided endpoints, and the flows to those."""
+    redirects = Redirects()
+    for address in addresses:
+        family = f"IPv{address.version}"
+        parts = [_read(endpoint_slice, is_avoided) for endpoint_slice in slices if endpoint_slice.address_type == family]
+        for port in service.spec.ports or ():
+            _add(redirects, address, port, parts)
+    return redirects
 
 
 def _keep_flows(redirects: Redirects, earlier: Mapping[tuple[Frontend, IPAddress], NodeName]) -> None:
@@ -218,7 +241,7 @@ class _Slice(msgspec.Struct, frozen=True):
     avoided: dict[IPAddress, NodeName] = {}
 
 
-def _read(endpoint_slice: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
+def _read(endpoint_slice: EndpointSlice, is_avoided: Callable[[Endpoint], bool]) -> _Slice:
     read = _Slice()
     for port in endpoint_slice.ports or ():
         read.targets.setdefault((port.name or "", port.protocol), port.port)
@@ -227,7 +250,7 @@ def _read(endpoint_slice: EndpointSlice, avoided: AbstractSet[str]) -> _Slice:
             address = ip_address(endpoint.addresses[0])
         except (IndexError, ValueError):  # The API server accepts leading zeros.
             continue
-        if endpoint.node_name and endpoint.node_name in avoided:
+        if endpoint.node_name and is_avoided(endpoint):
             read.avoided[address] = NodeName(endpoint.node_name)
         elif endpoint.is_ready:
             read.ready.append(address)

@@ -16,22 +16,20 @@ from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from typing import Final, NamedTuple, TypeAlias
 
-from msgspec.structs import replace
-
 from config.model import NodeName, ServiceKey
-from metallb_py.kube.objects import EndpointConditions, EndpointSlice, Service
+from metallb_py.kube.objects import Service
 from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
-from speaker.lost_pods import Candidate, PodSelection, opts_out
+from speaker.lost_pods import Candidate, opts_out
+from speaker.steering.avoidance.coverage import Coverage, without_marks
 from speaker.steering.avoidance.endpoints import PodRedirects, endpoints_in
 from speaker.steering.avoidance.pod_choice import Listing, PodChoice, addresses_of, is_ip, listings_of, non_pod_addresses
 from speaker.steering.avoidance.redirect_table import Caches
-from speaker.steering.avoidance.workloads import Nature, Workloads
+from speaker.steering.avoidance.workloads import Nature
 
 CLIENTS_MAX: Final = 10
 """The Pods of this node. Each multiplies the rules and the flows to delete, and a node may have a hundred behind our Services."""
 WEB_PORTS: Final = frozenset({80, 443})
-_READY: Final = EndpointConditions(ready=True)
 _OBJECTIONS: Final = {
     Nature.UNKNOWN: "it has not been read",
     Nature.HAS_CLAIM: "it has a volume claim",
@@ -58,11 +56,10 @@ class PodTable:
     """
 
     def __init__(self, caches: Caches, scope: Scope, lb_class: str, isolate: Isolate) -> None:
-        self.workloads = Workloads(caches, scope)
+        self.coverage = Coverage(caches, scope, lb_class)
+        self.workloads = self.coverage.workloads
+        self.isolate = isolate
         self._caches = caches
-        self._scope = scope
-        self._lb_class = lb_class
-        self._isolate = isolate
         self._failed: AbstractSet[NodeName] = frozenset()
         self._unreliable: AbstractSet[NodeName] = frozenset()
         self._changed: set[ServiceKey] = set()
@@ -86,7 +83,7 @@ class PodTable:
         if nodes_changed or any(self._has_news(key, world) for key in changed):
             redirects = PodRedirects()
             # The rules for external IPs are updated in the same step, and must not depend on this.
-            with self._isolate("traffic steering", "choosing replacements for Pods"):
+            with self.isolate("traffic steering", "choosing replacements for Pods"):
                 redirects = self._derive(world)
             if redirects != self._redirects:
                 self._redirects = redirects
@@ -111,7 +108,7 @@ class PodTable:
         return self._is_involved(key, world)
 
     def _source(self, key: ServiceKey) -> _Source:
-        unmarked = [_without_marks(endpoint_slice, self._failed) for endpoint_slice in self._caches.slices_of(key)]
+        unmarked = [without_marks(endpoint_slice, self._failed) for endpoint_slice in self._caches.slices_of(key)]
         contents = [(endpoint_slice.ports, endpoint_slice.endpoints) for endpoint_slice in unmarked]
         return _Source(self._caches.cached_service(key), contents, self.workloads.pods_read(key))
 
@@ -142,7 +139,7 @@ class PodTable:
                 break
             # A Pod on an unreliable node is better than none, but no better than another such Pod.
             unusable = self._failed if node in self._failed else avoided
-            for candidate in self._candidates(node, unusable, choice.slices_on(node), world):
+            for candidate in self.coverage.candidates(node, unusable, choice.slices_on(node), world):
                 if objection := self._objection(candidate):
                     choice.redirects.skipped[f"{candidate.namespace}/{candidate.name}"] = objection
                 else:
@@ -186,18 +183,6 @@ class PodTable:
             if endpoint.node_name in nodes:
                 yield from endpoint.addresses
 
-    def _candidates(
-        self, node: NodeName, unusable: AbstractSet[NodeName], slices: Sequence[EndpointSlice], world: World
-    ) -> Iterator[Candidate]:
-        """Yield a node's Pods that fast failover would set to not ready, or already has.
-
-        The latter count because a client whose watch hangs has missed that update.
-        """
-        views = (self._caches.cached_service(ServiceKey(endpoint_slice.service_key)) for endpoint_slice in slices)
-        services = {view.key: view for view in views if view is not None}
-        unmarked = [_without_marks(endpoint_slice, {node}) for endpoint_slice in slices]
-        return PodSelection(node, unusable, services, world, self._lb_class).candidates(unmarked, self._scope)
-
     def _objection(self, candidate: Candidate) -> str:
         if candidate.objection:
             return candidate.objection
@@ -215,11 +200,3 @@ class PodTable:
 def _web_port_count(service: Service) -> int:
     numbers = {port.port for port in service.spec.ports or ()}
     return len(numbers & WEB_PORTS)
-
-
-def _without_marks(endpoint_slice: EndpointSlice, nodes: AbstractSet[NodeName]) -> EndpointSlice:
-    endpoints = list(endpoint_slice.endpoints or ())
-    for index, endpoint in enumerate(endpoints):
-        if endpoint.node_name in nodes:
-            endpoints[index] = replace(endpoint, conditions=_READY)
-    return replace(endpoint_slice, endpoints=tuple(endpoints))

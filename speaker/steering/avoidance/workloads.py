@@ -6,9 +6,10 @@ The Pods of a Deployment or DaemonSet have one template, and names that differ o
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from config.model import ServiceKey
 from metallb_py.kube.objects import Endpoint, Pod
@@ -34,6 +35,11 @@ class _Sample(NamedTuple):
 
     nature: Nature
     has_owner: bool
+    is_stateless: bool = False
+    """Whether it has no state, on whatever network."""
+
+
+_UNKNOWN: Final = _Sample(Nature.UNKNOWN, has_owner=False)
 
 
 class Unread(NamedTuple):
@@ -59,9 +65,7 @@ class Workloads:
         self._caches = caches
         self._scope = scope
         self._changed: set[ServiceKey] = set()
-        self._local: set[ServiceKey] = set()
-        """The LoadBalancer Services with an endpoint on this node."""
-        self._unchecked: dict[ServiceKey, None] = {}
+        self._unchecked: OrderedDict[ServiceKey, None] = OrderedDict()
         """The Services that may have a Pod for which no sample speaks."""
         self._samples: dict[ServiceKey, dict[str, _Sample]] = {}
         """By the Pod's name, for as long as that Pod is an endpoint."""
@@ -71,11 +75,11 @@ class Workloads:
         self._changed.update(services)
 
     def next_unread(self, world: World) -> Unread | None:
-        """Return a Pod to read. A node that has no connection to redirect reads none."""
+        """Return a Pod to read, if one is left."""
         for key in sorted(self._changed):
             self._follow(key, world)
         self._changed = set()
-        while self._local and self._unchecked:
+        while self._unchecked:
             key = next(iter(self._unchecked))
             for name in self._replaceable_pods(key):
                 if self._sample_for(key, name) is None:
@@ -85,9 +89,10 @@ class Workloads:
 
     def record(self, unread: Unread, pod: Pod | None) -> None:
         """Store the classification of a Pod that was read. `pod` is None if it is gone or unreadable."""
-        sample = _Sample(Nature.UNKNOWN, has_owner=False)
+        sample = _UNKNOWN
         if pod is not None:
-            sample = _Sample(_nature_of(pod), has_owner=bool(pod.metadata.owner_references))
+            has_state = lost_pods.in_stateful_set(pod) or lost_pods.has_claim(pod)
+            sample = _Sample(_nature_of(pod), has_owner=bool(pod.metadata.owner_references), is_stateless=not has_state)
         self._samples.setdefault(unread.service, {})[unread.pod] = sample
 
     def pods_read(self, service: ServiceKey) -> frozenset[str]:
@@ -96,23 +101,30 @@ class Workloads:
 
     def nature(self, services: Iterable[ServiceKey], pod: str) -> Nature:
         """Return whether a Pod of these Services is stateless, or why not, according to its workload's sample."""
+        return self._first_sample(services, pod).nature
+
+    def is_stateless(self, services: Iterable[ServiceKey], pod: str) -> bool:
+        """Return whether a Pod of these Services is known to have no state."""
+        return self._first_sample(services, pod).is_stateless
+
+    def _first_sample(self, services: Iterable[ServiceKey], pod: str) -> _Sample:
         for key in services:
             sample = self._sample_for(key, pod)
             if sample is not None:
-                return sample.nature
-        return Nature.UNKNOWN
+                return sample
+        return _UNKNOWN
 
     def _follow(self, key: ServiceKey, world: World) -> None:
-        self._local.discard(key)
         self._unchecked.pop(key, None)
         samples = self._samples.pop(key, {})
-        if self._caches.cached_service(key) is None:
+        service = self._caches.cached_service(key)
+        if service is None:
             return
-        ours = world.services.get(key)
-        if ours is not None and world.me in ours.ready_nodes:
-            self._local.add(key)
-        if ours is not None or self._scope is Scope.ALL:
+        if key in world.services or self._scope is Scope.ALL:
             self._unchecked[key] = None
+            is_dns = any(port.port == lost_pods.DNS_PORT for port in service.spec.ports or ())
+            if is_dns:  # Everything depends on it, and reading a large cluster takes minutes.
+                self._unchecked.move_to_end(key, last=False)
         if samples:
             names = set(map(pod_name, endpoints_in(self._caches.slices_of(key))))
             self._samples[key] = {name: sample for name, sample in samples.items() if name in names}

@@ -182,9 +182,9 @@ class SteeringKernel:
     async def _update_redirects(self) -> None:
         wanted = self._redirects
         loaded = self.redirects_loaded
-        pod_networks = self._pod_networks if wanted.own_only else ()
-        rules = (wanted.all_backends, wanted.own_only, pod_networks, wanted.pods.pairs)
-        loaded_rules = (loaded.all_backends, loaded.own_only, self._pod_networks_loaded, loaded.pods.pairs)
+        pod_networks = self._pod_networks if wanted.all_own_only else ()
+        rules = (wanted.all_backends, wanted.all_own_only, pod_networks, wanted.pods.pairs)
+        loaded_rules = (loaded.all_backends, loaded.all_own_only, self._pod_networks_loaded, loaded.pods.pairs)
         table_exists = self._avoiding.renew()
         if not table_exists or rules != loaded_rules:
             await self._avoiding.load(avoid_rules.render(*rules))
@@ -197,7 +197,7 @@ class SteeringKernel:
 
         Redirects for outside clients do not wait for this, because a large routing table takes seconds to read.
         """
-        if not self._redirects.own_only:
+        if not self._redirects.all_own_only:
             return None
         networks = await self._pods.networks()
         if networks != self._pod_networks:

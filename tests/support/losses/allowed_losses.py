@@ -75,6 +75,8 @@ class Traffic(StrEnum):
     """New connections from hosts that must first ask by ARP or NDP."""
     INSIDE = "clients in the cluster"
     """New connections from nodes and Pods. kube-proxy sends them to any endpoint, whatever the Service's policy is."""
+    CLUSTER_IP = "clients of cluster IPs"
+    """The same, to the Service's cluster IP."""
     OPEN_CONNECTION = "open connections"
 
 
@@ -127,12 +129,16 @@ class Cell:
     api_loss: ApiLoss = ApiLoss.NONE
 
     @property
+    def inside(self) -> bool:
+        return self.traffic in {Traffic.INSIDE, Traffic.CLUSTER_IP}
+
+    @property
     def layer2(self) -> bool:
-        return self.mode.peer is None and self.traffic is not Traffic.INSIDE
+        return self.mode.peer is None and not self.inside
 
     @property
     def bgp(self) -> bool:
-        return self.mode.peer is not None and self.traffic is not Traffic.INSIDE
+        return self.mode.peer is not None and not self.inside
 
     @property
     def bfd(self) -> bool:
@@ -145,7 +151,7 @@ class Cell:
     @property
     def cluster(self) -> bool:
         """Whether a request may go on to a Pod on any node."""
-        return self.policy == "Cluster" or self.traffic is Traffic.INSIDE or self.backends is not None
+        return self.policy == "Cluster" or self.inside or self.backends is not None
 
     @property
     def udp_flows(self) -> bool:
@@ -218,7 +224,7 @@ def _waits_for_api(cell: Cell) -> bool:
 
 def _can_leave_bad_link(cell: Cell) -> bool:
     """Return whether the speakers notice a bad link, and can take all of this traffic off it."""
-    return cell.witness and not cell.needs_kubernetes and not cell.all_hit and cell.traffic is not Traffic.INSIDE
+    return cell.witness and not cell.needs_kubernetes and not cell.all_hit and not cell.inside
 
 
 def _can_leave_lossy_link(cell: Cell) -> bool:
@@ -267,6 +273,7 @@ LIMITS: Final = (
     Limit("Dead node, no BFD", _SESSION_LOST, _HOLD_S, _HOLD_S, lambda cell: cell.bgp and not cell.bfd),
     Limit("Dead node, default hold time", _SESSION_LOST, _DEFAULT_HOLD_S, _DEFAULT_HOLD_S, _waits_for_default_hold_time),
     Limit("Dead node, Cluster", _NODE_LOST, 56, 1.5, lambda cell: cell.cluster),
+    Limit("Dead node, cluster IP", _NODE_LOST, 56, 1.5, lambda cell: cell.traffic is Traffic.CLUSTER_IP),
     Limit("Dead node, stateful", _PODS_LOST, 56, 56, lambda cell: cell.stateful),
     # The control plane.
     Limit("Dead API server", _PODS_LOST, 74, 1.5, _loses_one_api_server),

@@ -1,7 +1,7 @@
 """The clients: they keep making requests, and keep connections open, by TCP and UDP in both families.
 
 A request is tried once. Most come from a host with a neighbor cache. In layer 2 mode, others come from a host that asks anew each time.
-A layout may also have clients inside the cluster.
+A layout may also have clients inside the cluster, which use both the external IPs and the cluster IPs.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from functools import cache, partial
 from ipaddress import ip_address, ip_network
 from itertools import count, cycle, product
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from config.model import IPAddress
 from lab.harness.traffic import INTERVAL_S
@@ -290,6 +292,18 @@ class Clients:
             self._report(service, Traffic.INSIDE, packet, trip)
         elif is_tcp and all(connection.packet.flow.client != source for connection in self.connections[service]):
             self._keep_open(service, packet, trip, is_inside=True)
+        self._request_by_cluster_ip(service, packet.flow, node)
+
+    def _request_by_cluster_ip(self, service: Service, external: Flow, node: Node) -> None:
+        """Repeat a request from inside with the Service's cluster IP."""
+        version = external.address.version
+        packet = Packet(replace(external, address=service.cluster_ips[version == 6]))
+        flag = "syn" if external.protocol == "tcp" else ""
+        trip = self._cluster.packet_path.deliver_from_inside(packet.reset(flag), node)
+        trip = _through_ingress(trip, version)
+        if trip.loss and self.observer is not None and self._is_in_use(service, external.address):
+            self._failed_at = self._world.now
+            self.observer.failed(service, Traffic.CLUSTER_IP, packet.flow, trip)
 
     def _report(self, service: Service, traffic: Traffic, packet: Packet, trip: Trip) -> None:
         self._failed_at = self._world.now

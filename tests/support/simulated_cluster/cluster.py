@@ -60,6 +60,7 @@ class Service:
         self.name = plan.service_name(self.ip, self.workload)
         self.port = plan.WORKLOADS[self.workload].port
         self.addresses: tuple[IPAddress, IPAddress] = plan.external_ips(self.ip)
+        self.cluster_ips = plan.cluster_ips(self.health_port - FIRST_HEALTH_PORT)
 
     def __repr__(self) -> str:
         return self.name
@@ -163,6 +164,7 @@ class Cluster:
         document = plan.service(service.ip, service.workload)
         document["metadata"]["annotations"].setdefault(DIRECT_RETURN, None)
         document["spec"]["healthCheckNodePort"] = service.health_port if service.ip.policy == "Local" else None
+        document["spec"]["clusterIPs"] = list(map(str, service.cluster_ips))
         self.api.apply(SERVICES, document)
 
     def start_controller(self) -> None:

@@ -42,6 +42,7 @@ class ServiceView:
     """0 unless the Service is Local."""
     ready: tuple[Pod, ...]
     terminating: tuple[Pod, ...]
+    cluster_ips: tuple[IPAddress, ...]
 
 
 class ControlPlane:
@@ -240,7 +241,8 @@ class ControlPlane:
             terminating = tuple(pod for pod in pods if pod.ready_in_api and pod.deleted)
             port = spec["ports"][0]["port"]
             health_port = spec.get("healthCheckNodePort", 0)
-            views.append(ServiceView(service["metadata"]["name"], ips, port, health_port, ready, terminating))
+            cluster_ips = tuple(ip_address(text) for text in spec["clusterIPs"] if text != "None")
+            views.append(ServiceView(service["metadata"]["name"], ips, port, health_port, ready, terminating, cluster_ips))
         if tuple(views) != self.services:
             self.services = tuple(views)
 

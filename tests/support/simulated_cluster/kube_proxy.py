@@ -135,6 +135,7 @@ class KubeProxy:
             ready = self._usable(service, service.ready)
             for ip in service.ips:
                 self.rules[ip, service.port] = ready or self._usable(service, service.terminating)
+            for ip in (*service.ips, *service.cluster_ips):
                 self.inside_rules[ip, service.port] = list(service.ready or service.terminating)
             if service.health_port:
                 self._local_endpoints[service.health_port] = len(ready)

@@ -123,9 +123,11 @@ class Outcome:
             self.findings[finding.symptom] = finding
 
     def lost_s(self) -> dict[str, Counter[Loss]]:
-        """Return the seconds lost, by Service and cause. For each Service, the kind of client that has lost most counts."""
+        """Return the seconds lost at external IPs, by Service and cause. For each Service, the kind of client that has lost most counts."""
         by_service: dict[str, dict[Traffic, Counter[Loss]]] = {}
         for failure in self.failures:
+            if failure.traffic is Traffic.CLUSTER_IP:
+                continue
             by_traffic = by_service.setdefault(failure.service, {})
             by_cause = by_traffic.setdefault(failure.traffic, Counter())
             by_cause[failure.loss] += failure.weight_s

@@ -100,6 +100,10 @@ def external_ips(ip: Ip, *, renumbered: bool = False) -> tuple[IPAddress, IPAddr
     return ip_address(f"{ipv4}.{ip.host}"), ip_address(f"{ipv6}::10{ip.host:02x}")
 
 
+def cluster_ips(number: int) -> tuple[IPAddress, IPAddress]:
+    return ip_address("10.96.2.0") + number, ip_address("fd00:10:96::200") + number
+
+
 def pool(mode: str, *, renumbered: bool = False) -> Document:
     return custom_resource("IPAddressPool", mode, addresses=pool_ranges(mode, renumbered=renumbered))
 

@@ -269,15 +269,10 @@ def test_pods_without_an_owner_are_read_one_by_one(site):
     assert site.reads == ["ingress-1", "web-1", "web-2", "web-3"]
 
 
-def test_a_node_reads_no_pod_until_it_has_an_endpoint_of_a_load_balancer(site):
-    with_local_pod = site.world
-    site.world = a_world("1 2 3", a_service("ingress", ready_on="2"), me="1")
+def test_the_pods_of_a_dns_service_are_read_first(site):
+    site.put("resolver", "other-1 other-2", ports=[{"protocol": "UDP", "port": 53}])
     site.read_pods()
-    assert site.reads == []
-    site.world = with_local_pod
-    site.put("ingress", "ingress-1", type="LoadBalancer")
-    site.read_pods()
-    assert site.reads == ["web-1"]
+    assert site.reads == ["other-1", "ingress-1", "web-1"]
 
 
 def with_fault(world, fault):
