@@ -207,7 +207,7 @@ class Membership:
 
     @property
     def patient(self) -> bool:
-        """Whether failure detection tolerates a pause now."""
+        """Whether failure detection is currently slow enough that a briefly paused node is not declared dead."""
         profile = self._profile or profile_fallback.CAREFUL
         is_slow = profiles.slower(profile, profile_fallback.CAREFUL) == profile
         asked = self._config.grants_patience and bool(self._patience_reason)
@@ -279,7 +279,7 @@ class Membership:
         self._joiner.defer_if_address_lost(self._address.lost or move)
 
     def _may_move(self) -> bool:
-        """Return whether to move to another address now. Peers accept that only after a leave or a death at the old one."""
+        """Return whether memberlist may rebind to a new address now. Peers accept that only after a leave or a death."""
         if self._address.address == self._config.bind_address or self._address.lost or self._left:
             return False
         return not self.peers.members or self._address.address == self.configured_address

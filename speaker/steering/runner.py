@@ -45,7 +45,7 @@ REPORTERS: Final = 3
 """How many speakers write an Event about an avoided node."""
 DATAGRAM_MAX: Final = 1000
 IPS_PER_BATCH: Final = 100
-"""A step visits every IP that has rules. While a backlog lasts, it waits one batch of decisions for each so many of them."""
+"""How many IPs with rules defer a step by one batch of decisions during a backlog, because a step visits all of them."""
 
 
 class Steering:

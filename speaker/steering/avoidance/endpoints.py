@@ -17,13 +17,13 @@ from metallb_py.kube.objects import Endpoint, EndpointSlice, ObjectReference, Se
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
 PORT_NUMBERS: Final = range(1, 1 << 16)
-"""The API server accepts any number in an EndpointSlice, and nft would reject the whole table."""
+"""The valid port numbers. The API server accepts any number in an EndpointSlice, and nft would reject the whole table."""
 ENDPOINTS_MAX: Final = 2_000
 """The limit of a Service's endpoints in one IP family. The rules have a map for each, and nft takes quadratic time for those."""
 SERVICE_TARGETS_MAX: Final = 10_000
 """The limit of a Service's ports times its endpoints. The rules have an element for each pair."""
 TARGETS_MAX: Final = 50_000
-"""The same for all affected Services together."""
+"""The limit of ports times endpoints for all affected Services together."""
 NO_ROOM: Final = f"the ports times the endpoints of all affected Services exceed {TARGETS_MAX:,}, and the others are no larger"
 
 
@@ -193,7 +193,7 @@ def without(
 
 
 def _keep_flows(redirects: Redirects, earlier: Mapping[tuple[Frontend, IPAddress], NodeName]) -> None:
-    """Add the avoided endpoints that are gone, unless a new Pod has got their IP."""
+    """Carry over the flows to avoided endpoints that have left the EndpointSlices, unless a new Pod has got their IP."""
     live: dict[Frontend, set[IPAddress]] = {}
     for (frontend, address), node in earlier.items():
         if frontend not in redirects.backends or (frontend, address) in redirects.flows:

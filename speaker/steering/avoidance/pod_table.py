@@ -28,7 +28,7 @@ from speaker.steering.avoidance.redirect_table import Caches
 from speaker.steering.avoidance.workloads import Nature
 
 CLIENTS_MAX: Final = 10
-"""The Pods of this node. Each multiplies the rules and the flows to delete, and a node may have a hundred behind our Services."""
+"""The most local Pods whose connections are redirected. Each multiplies the rules and flows, and a node may have a hundred."""
 WEB_PORTS: Final = frozenset({80, 443})
 _OBJECTIONS: Final = {
     Nature.UNKNOWN: "it has not been read",
@@ -69,7 +69,7 @@ class PodTable:
         self._redirects = PodRedirects()
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
-        """Take note that these Services, of any type, or their slices have changed, or that one of their Pods was read."""
+        """Queue these Services for the next update(), because they, their EndpointSlices or what is known of their Pods changed."""
         if self._failed or self._unreliable:
             self._changed.update(services)
 
@@ -90,7 +90,7 @@ class PodTable:
         return self._redirects
 
     def reset(self) -> None:
-        """Avoid no node, until the next update."""
+        """Clear all Pod redirects. The next update() computes them again."""
         self._failed = frozenset()
         self._unreliable = frozenset()
         self._changed = set()
@@ -113,7 +113,7 @@ class PodTable:
         return _Source(self._caches.cached_service(key), contents, self.workloads.pods_read(key))
 
     def _is_involved(self, key: ServiceKey, world: World) -> bool:
-        """Return whether a Service has a client, a lost Pod, or the IP of one."""
+        """Return whether a Service matters for Pod redirects: it has a client Pod here, a Pod on an avoided node, or its IP."""
         nodes: set[str] = {*self._failed, *self._unreliable}
         if key in world.services:
             nodes.add(world.me)

@@ -1,4 +1,4 @@
-"""Knows which Pods can take each other's place, from one Pod of each workload. Pure.
+"""Classifies workloads as stateless or stateful, by reading one Pod of each. Pure.
 
 An EndpointSlice does not show whether a Pod has state, and no API server may be left when its node dies. So Pods are read beforehand.
 The Pods of a Deployment or DaemonSet have one template, and names that differ only after the last dash. One of them speaks for all.
@@ -21,7 +21,7 @@ from speaker.steering.avoidance.redirect_table import Caches
 
 
 class Nature(Enum):
-    """What a Pod's own specification says about replacing it."""
+    """Whether a Pod is stateless according to its spec, or why another Pod cannot replace it."""
 
     UNKNOWN = auto()
     STATELESS = auto()
@@ -66,9 +66,9 @@ class Workloads:
         self._scope = scope
         self._changed: set[ServiceKey] = set()
         self._unchecked: OrderedDict[ServiceKey, None] = OrderedDict()
-        """The Services that may have a Pod for which no sample speaks."""
+        """The Services that may have a workload of which no Pod has been read."""
         self._samples: dict[ServiceKey, dict[str, _Sample]] = {}
-        """By the Pod's name, for as long as that Pod is an endpoint."""
+        """The Pods that were read, by Service and name, for as long as they are endpoints."""
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
         """Take note that these Services, of any type, or their slices have changed."""

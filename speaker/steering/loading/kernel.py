@@ -99,7 +99,7 @@ class SteeringKernel:
 
     @property
     def presumption(self) -> str:
-        """Why it is only presumed that the rules get the packets; empty if that has been seen."""
+        """Why it is unconfirmed that Service packets reach nftables on this node; empty once a trace has shown it."""
         return UNSEEN if self._reach is Reach.UNSEEN else ""
 
     def traced(self, reach: Reach) -> None:
