@@ -36,7 +36,7 @@ class Dropouts:
         self._missed_at[node] = now
 
     def update(self, now: float, *, has_carrier: bool, router_is_silent: bool, hears_nobody: bool) -> None:
-        """Follow the link that memberlist uses, and the routers."""
+        """Record the carrier of memberlist's link, and the state of the routers."""
         self._missed_at = {node: at for node, at in self._missed_at.items() if now < at + MISSED_S}
         states = [self._peers[node].speaker for node in self._missed_at]
         dead_count = states.count(SpeakerState.DEAD)

@@ -14,7 +14,10 @@ from speaker.health.datapath.probes import LinkCounters
 BUSY_BYTES_PER_S: Final = 5_000_000
 BUSY_PACKETS_PER_S: Final = 20_000
 _AVERAGED_S: Final = 5.0
-"""A burst is no flood, and some drivers update their counters only every two seconds."""
+"""The period over which the traffic rate is averaged.
+
+A burst is no flood, and some drivers update their counters only every two seconds.
+"""
 
 
 class LinkLoad:

@@ -63,7 +63,7 @@ class PreemptTimer:
             self.state = PreemptState.DROPPED_OUT
 
     def update(self, now: float, *, is_ready: bool, others_stayed: bool) -> None:
-        """Follow the time. The node `is_ready` once it has joined and kube-proxy has synced."""
+        """Advance the delay's state to `now`. The node `is_ready` once it has joined and kube-proxy has synced."""
         if self.state is PreemptState.BOOTING and is_ready:
             self._wait(PreemptState.AFTER_BOOT, self._delay_s, now, others_stayed=others_stayed)
         if self._hold_down is not None and now >= self._dropout_ends_at:

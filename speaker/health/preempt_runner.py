@@ -58,7 +58,7 @@ class PreemptRunner:
             asyncio.get_running_loop().call_soon(self.update)
 
     def update(self) -> None:
-        """Follow the members, the link and the time."""
+        """Update the preempt delay from the members, the link and the time."""
         now = self._now()
         self._resume_predecessor(now)
         self._dropouts.update(

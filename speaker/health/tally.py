@@ -16,7 +16,7 @@ _WORSE_FACTOR: Final = 4
 _EVIDENCE: Final = 9.0
 """The log-likelihood ratio that rules out chance. About one comparison in 100,000 reaches it without a cause."""
 _EVIDENCE_OF_ONE: Final = 6.0
-"""The same for each single node of the majority, which otherwise may only have been lucky so far."""
+"""The log-likelihood ratio needed against each single node of the majority, which may only have been lucky so far."""
 
 
 class Tally(msgspec.Struct, frozen=True, array_like=True):

@@ -55,7 +55,7 @@ class WitnessLog:
         self.is_silent = at - self._first_miss_at > PAUSE_S
 
     def record_late_answer(self, witness: IPAddress) -> None:
-        """Take back the last loss. ARP does not say which request an answer belongs to."""
+        """Count a router's last lost request as answered after all. ARP does not say which request an answer belongs to."""
         for result in reversed(self._results):
             if result.witness == witness and result.tally.lost:
                 result.tally = Tally(answered=1)

@@ -71,7 +71,7 @@ class Findings(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py
 
 
 class ShutdownNotice(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/shutdown/v1"):
-    """A speaker's last word: its host shuts down, although it may answer probes for minutes. Older releases ignore it."""
+    """The message that a speaker's host is shutting down, though it may answer probes for minutes. Older releases ignore it."""
 
     node: NodeName
 

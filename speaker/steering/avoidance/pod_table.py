@@ -69,7 +69,7 @@ class PodTable:
         self._redirects = PodRedirects()
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
-        """Queue these Services for the next update(), because they, their EndpointSlices or what is known of their Pods changed."""
+        """Queue these Services for the next update(), because they, their EndpointSlices or their sampled Pods have changed."""
         if self._failed or self._unreliable:
             self._changed.update(services)
 

@@ -39,7 +39,7 @@ class Stage(StrEnum):
 
 LIMITS_S: Final = {Stage.SPEAKER_STOPPED: SHUTDOWN_S, Stage.SHUTTING_DOWN: SHUTDOWN_S, Stage.BOOTING: REPLACEMENT_S}
 SHORTEST_BOOT_S: Final = 3.0
-"""A host that answers again sooner has only paused."""
+"""The shortest silence that counts as a reboot. A host that answers again sooner has only paused."""
 _PROXY_STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 _NO_REPORT: Final = NodeHealth()
 
@@ -54,7 +54,7 @@ class Reboots:
 
     def __init__(self) -> None:
         self.stages: dict[NodeName, Stage] = {}
-        """The stages that are within their limit."""
+        """The reboot stage of each node, unless it has exceeded its time limit."""
         self.wake_at: float | None = None
         self._entries: dict[NodeName, _StageEntry] = {}
 
