@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 from config.model import IPAddress, NodeName, ServiceKey
 from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
-from speaker.decide.world import World
 from speaker.lost_pods import DNS_PORT
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.coverage import Coverage
@@ -37,13 +36,13 @@ WORK_PER_STEP: Final = 1_000
 _WORK_PER_ITEM: Final = 5
 
 
-class _Pod(NamedTuple):
+class _LostPod(NamedTuple):
     namespace: str
     name: str
     node: NodeName
 
 
-class _Entry(NamedTuple):
+class _ServiceEntry(NamedTuple):
     """The redirects of one Service. `size` is what they count toward TARGETS_MAX."""
 
     size: int
@@ -59,12 +58,12 @@ class ClusterIpTable:
         self._caches = caches
         self._coverage = coverage
         self._to_index = dict.fromkeys(sorted(caches.services_with_slices()))
-        self._to_judge: dict[_Pod, None] = {}
+        self._to_judge: dict[_LostPod, None] = {}
         self._to_redirect: dict[ServiceKey, None] = {}
-        self._pods_of: dict[ServiceKey, tuple[_Pod, ...]] = {}
-        self._services_of: dict[_Pod, list[ServiceKey]] = {}
-        self._covered: set[_Pod] = set()
-        self._entries: dict[ServiceKey, _Entry] = {}
+        self._pods_of: dict[ServiceKey, tuple[_LostPod, ...]] = {}
+        self._services_of: dict[_LostPod, list[ServiceKey]] = {}
+        self._covered: set[_LostPod] = set()
+        self._entries: dict[ServiceKey, _ServiceEntry] = {}
         self._has_news = True
 
     @property
@@ -76,7 +75,7 @@ class ClusterIpTable:
         """Take note that these Services or their slices have changed, or that one of their Pods was read."""
         self._to_index |= dict.fromkeys(sorted(services))
 
-    def work(self, world: World) -> ClusterIpRedirects | None:
+    def work(self) -> ClusterIpRedirects | None:
         """Do a part of the work. After the last, return all redirects, unless none has changed."""
         done = 0
         while done < WORK_PER_STEP:
@@ -85,7 +84,7 @@ class ClusterIpTable:
                 done += self._index(key)
             elif self._to_judge:
                 pod, _ = self._to_judge.popitem()
-                done += self._judge(pod, world)
+                done += self._judge(pod)
             elif self._to_redirect:
                 key, _ = self._to_redirect.popitem()
                 done += self._redirect(key)
@@ -111,7 +110,7 @@ class ClusterIpTable:
             self._to_redirect[key] = None
         return _endpoint_count(slices)
 
-    def _judge(self, pod: _Pod, world: World) -> int:
+    def _judge(self, pod: _LostPod) -> int:
         """Find out whether fast failover covers a Pod, and return the work done."""
         services = self._services_of[pod]
         if not services:
@@ -120,8 +119,7 @@ class ClusterIpTable:
         if len(services) <= SERVICES_PER_POD_MAX:
             for key in services:
                 slices += self._caches.slices_of(key)
-        candidates = self._coverage.candidates(pod.node, self.lost, slices, world)
-        is_covered = any(self._coverage.covers(candidate) for candidate in candidates if candidate.name == pod.name)
+        is_covered = self._coverage.covers(pod.name, pod.node, self.lost, slices)
         was_covered = pod in self._covered
         if is_covered != was_covered:
             self._to_redirect |= dict.fromkeys(services)
@@ -141,7 +139,7 @@ class ClusterIpTable:
         self._entries[key] = entry
         return entry.size
 
-    def _entry_for(self, key: ServiceKey) -> _Entry | None:
+    def _entry_for(self, key: ServiceKey) -> _ServiceEntry | None:
         service = self._caches.cached_service(key)
         covered = self._covered.intersection(self._pods_of.get(key, ()))
         if service is None or not covered or not _may_redirect(service):
@@ -155,7 +153,7 @@ class ClusterIpTable:
         if not redirects.backends:
             return None
         dns_flows = {(frontend, ip): node for (frontend, ip), node in redirects.flows.items() if _is_dns(frontend)}
-        return _Entry(size, redirects.backends, dns_flows)
+        return _ServiceEntry(size, redirects.backends, dns_flows)
 
     def _take_news(self) -> ClusterIpRedirects | None:
         """Return all redirects if one has changed. Without room for all, DNS comes first, and then the smallest Services."""
@@ -188,9 +186,9 @@ def _may_redirect(service: Service) -> bool:
     return OTHER_PROXY_LABEL not in (service.metadata.labels or {})
 
 
-def _pod_of(key: ServiceKey, endpoint: Endpoint) -> _Pod:
+def _pod_of(key: ServiceKey, endpoint: Endpoint) -> _LostPod:
     namespace, _, _ = key.partition("/")
-    return _Pod(namespace, pod_name(endpoint), NodeName(endpoint.node_name or ""))
+    return _LostPod(namespace, pod_name(endpoint), NodeName(endpoint.node_name or ""))
 
 
 def _endpoint_count(slices: Sequence[EndpointSlice]) -> int:

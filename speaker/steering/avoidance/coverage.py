@@ -40,12 +40,17 @@ class Coverage:
         unmarked = [without_marks(endpoint_slice, {node}) for endpoint_slice in slices]
         return PodSelection(node, unusable, services, world, self._lb_class).candidates(unmarked, self._scope)
 
-    def covers(self, candidate: Candidate) -> bool:
-        """Return whether fast failover would set a Pod to not ready."""
-        if candidate.objection:
-            return False
-        services = sorted(map(ServiceKey, candidate.services))
-        return candidate.opted_in or self.workloads.is_stateless(services, candidate.name)
+    def covers(self, pod: str, node: NodeName, lost: AbstractSet[NodeName], slices: Sequence[EndpointSlice]) -> bool:
+        """Return whether fast failover covers a Pod, given the slices of all its Services.
+
+        A mark is also withheld if it could leave an external IP unannounced. A redirect cannot do that, so announcements are ignored.
+        """
+        without_announcements = World(node)
+        for candidate in self.candidates(node, lost, slices, without_announcements):
+            if candidate.name == pod and not candidate.objection:
+                services = sorted(map(ServiceKey, candidate.services))
+                return candidate.opted_in or self.workloads.is_stateless(services, pod)
+        return False
 
 
 def without_marks(endpoint_slice: EndpointSlice, nodes: AbstractSet[NodeName]) -> EndpointSlice:
