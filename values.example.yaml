@@ -1,11 +1,11 @@
 # Helm values for metallb-py. The first `make deploy` copies this example to values.yaml, which is yours to edit.
-# To change a setting, add it there, and run the same command again. docs/reference/helm-values.md lists all settings.
+# To change a setting, add it there, and run `make deploy` again. docs/reference/helm-values.md lists all settings.
 
 recommended:
   # Fast failover and traffic steering: docs/how-to/recommended-install.md. They need Kubernetes 1.30 and kube-proxy.
   # Fast failover needs at least three nodes. Speakers get NET_ADMIN, and may set Pods to not ready.
-  # WARNING: speakers send test packets with a foreign source IP. Some hosting providers and switches block the port
-  # that sent them. In such a network, set this to false.
+  # WARNING: speakers send test packets with a foreign source IP. Some hosting providers and switches disconnect a node
+  # for that. In such a network, see docs/how-to/install.md#before-you-install.
   enabled: true
 
 rbac:

@@ -46,7 +46,7 @@ DRAFT: Final = shell.WORK / "values.yaml"
 """Where a values file that is yet to be written lies during the checks."""
 PROBE_WARNING: Final = """\
 WARNING: with the recommended install, speakers send probes with a foreign source IP, for which some hosting providers and
-    switches disconnect a node. In such a network, press Ctrl-C during the build, and set recommended.enabled to false in {file}."""
+    switches disconnect a node. In such a network, press Ctrl-C during the build, and see docs/how-to/install.md#before-you-install."""
 
 Destination = Registry | Ssh | LocalCluster
 
@@ -214,7 +214,7 @@ def _rehearse(
     for warning in rehearsal.warnings:
         shell.note(warning)
     if settings.get("recommended.enabled") and "recommended.enabled" in changed:
-        shell.note(PROBE_WARNING.format(file=file))
+        shell.note(PROBE_WARNING)
     return rehearsal
 
 

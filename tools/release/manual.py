@@ -384,7 +384,7 @@ def values_page() -> str:
         "charts/metallb-py",
         "# Helm values",
         "",
-        "To change a value, add it to [`values.yaml`](../how-to/install.md#your-values), and run the same command as for the install.",
+        "To change a value, add it to [`values.yaml`](../how-to/install.md#your-values), and run `make deploy` again.",
         "",
         "The chart accepts the values of MetalLB's charts 0.13 to 0.16. Helm's output lists the keys that have no effect.",
         *lines,
