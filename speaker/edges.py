@@ -73,7 +73,7 @@ class Edges:
     links: LinkSource
     kernel: HostKernel
     uptime_s: Callable[[], float]
-    claim_first_start: Callable[[float], bool] = boot_marker.claim_first_start
+    claim_first_start: Callable[[], bool] = boot_marker.claim_first_start
 
     # Packet sockets.
     packet_socket: OpenSocket

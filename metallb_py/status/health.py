@@ -21,6 +21,7 @@ class PreemptDelayStatus(Struct, kw_only=True):
     state: str
     ends_at: int
     covers_routes: bool
+    place: int
     seconds_left: int | None = None
     """By the clock of the speaker that reports it, so only the node's own is exact. None while the end is unknown."""
 

@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 from config.model import NodeName
 from speaker.decide import penalties, sharing
-from speaker.decide.health import UNKNOWN_END, Rules, Stopping
+from speaker.decide.health import LAST_RANK, Rules, Stopping
 from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
@@ -48,7 +48,7 @@ def _handicaps(group: Group, world: World) -> Handicaps:
     for node in _nodes_that_may_shut_down(world.cluster):
         handicaps[node] += _MAY_SHUT_DOWN_HANDICAP
     for node, delay in penalties.preempt_delays(world.cluster).items():
-        handicaps[node] += _PREEMPT_DELAY_HANDICAP * delay.ends_at / UNKNOWN_END
+        handicaps[node] += _PREEMPT_DELAY_HANDICAP * delay.rank / LAST_RANK
     local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
     if not local_services:
         return handicaps

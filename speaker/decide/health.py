@@ -238,6 +238,8 @@ class PreemptState(IntEnum):
 
 
 UNKNOWN_END: Final = (1 << 32) - 1
+LAST_PLACE: Final = (1 << 16) - 1
+LAST_RANK: Final = 2 * LAST_PLACE
 
 
 class PreemptDelay(msgspec.Struct, frozen=True, array_like=True):
@@ -248,6 +250,13 @@ class PreemptDelay(msgspec.Struct, frozen=True, array_like=True):
     """When the delay ends, in Unix time by the node's own clock. It orders the waiting nodes; only that node ends its wait."""
     covers_routes: bool = False
     """Whether the routers have lost the node too. If they have not, a change of its routes would only break connections."""
+    place: int = LAST_PLACE
+    """One more than that of any node which was waiting when this one began. A node's clock may be wrong after a boot."""
+
+    @property
+    def rank(self) -> int:
+        """The order of waiting nodes, lowest first. A booted node comes after one that has only dropped out, whose Pods work."""
+        return self.place + LAST_PLACE if self.follows_boot else self.place
 
     @property
     def follows_boot(self) -> bool:

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-MARKER: Final = Path("/dev/shm/metallb-py-speaker-started")  # noqa: S108 - Only this Pod sees it.
+MARKER: Final = Path("/dev/shm/metallb-py-speaker-started")  # noqa: S108 - Only this Pod sees it, until the next boot.
 
 
-def claim_first_start(uptime_s: float, marker: Path = MARKER) -> bool:
+def claim_first_start(marker: Path = MARKER) -> bool:
     """Return whether no speaker has called this in the same Pod since the boot. Without a usable file, none has."""
-    with suppress(OSError):
-        age_s = time.time() - marker.stat().st_mtime
-        if age_s < uptime_s:
-            return False
-    with suppress(OSError):
-        marker.touch()
+    try:
+        marker.touch(exist_ok=False)
+    except OSError as error:
+        return not isinstance(error, FileExistsError)
     return True

@@ -12,7 +12,7 @@ from memberlist import effects
 from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log import get_logger
-from speaker.decide.health import UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
+from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
 from speaker.health.boot import STARTING
 from speaker.health.damping import HOLD_DOWN_MAX_S
 from speaker.health.dropouts import Dropouts
@@ -35,6 +35,7 @@ class PreemptRunner:
         self._delay = PreemptTimer(delay_s, has_just_booted=has_just_booted)
         self._dropouts = Dropouts(self._membership.peers)
         self._covers_routes = has_just_booted
+        self._place = LAST_PLACE
         self._knows_predecessor = False
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
         self._timer = Timer(self.update)
@@ -106,6 +107,12 @@ class PreemptRunner:
             left_s = min(last.ends_at - time.time(), self._longest_s)  # The clock may have been set back.
             self._delay.resume(last.state, now + left_s)
             self._covers_routes = last.covers_routes
+            self._place = last.place
+
+    def _next_place(self) -> int:
+        delays = filter(None, (other.preempt_delay for other in self._exchange.others()))
+        taken = [delay.place for delay in delays if delay.place < LAST_PLACE]
+        return 1 + max(taken, default=0)
 
     def _publish(self) -> None:
         state = self._delay.state
@@ -113,6 +120,10 @@ class PreemptRunner:
         if (state, ends_at, self._covers_routes) == self._published:
             return
         self._published = (state, ends_at, self._covers_routes)
+        if ends_at == math.inf:
+            self._place = LAST_PLACE
+        elif self._place == LAST_PLACE:
+            self._place = self._next_place()
         log = get_logger("health")
         if state is None:
             delay = None
@@ -121,6 +132,6 @@ class PreemptRunner:
             delay = PreemptDelay(state, UNKNOWN_END, self._covers_routes)
         else:
             left_s = ends_at - self._now()
-            delay = PreemptDelay(state, round(time.time() + left_s), self._covers_routes)
+            delay = PreemptDelay(state, round(time.time() + left_s), self._covers_routes, self._place)
             log.info("preempt_delay", state=state.name.lower(), seconds=round(left_s))
         self._exchange.update(preempt_delay=delay)

@@ -47,7 +47,9 @@ def _write_node(health: NodeHealth, unix_time: float | None) -> NodeHealthStatus
 def _write_delay(delay: PreemptDelay | None, unix_time: float | None) -> PreemptDelayStatus | None:
     if delay is None:
         return None
-    written = PreemptDelayStatus(state=delay.state.name.lower(), ends_at=delay.ends_at, covers_routes=delay.covers_routes)
+    written = PreemptDelayStatus(
+        state=delay.state.name.lower(), ends_at=delay.ends_at, covers_routes=delay.covers_routes, place=delay.place
+    )
     if unix_time is not None and delay.ends_at != UNKNOWN_END:
         written.seconds_left = max(0, round(delay.ends_at - unix_time))
     return written
@@ -103,7 +105,7 @@ def _read_node(written: NodeHealthStatus) -> NodeHealth:
 def _read_delay(written: PreemptDelayStatus | None) -> PreemptDelay | None:
     if written is None:
         return None
-    return PreemptDelay(PreemptState[written.state.upper()], written.ends_at, written.covers_routes)
+    return PreemptDelay(PreemptState[written.state.upper()], written.ends_at, written.covers_routes, written.place)
 
 
 def _read_restart(stand_in: str | None) -> Restart:

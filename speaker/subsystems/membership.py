@@ -157,8 +157,7 @@ class MembershipSubsystem(Follower):
         if self.exchange is None or self.checks is None or not delay_s:
             return None
         edges = self._context.edges
-        uptime_s = edges.uptime_s()
-        has_just_booted = uptime_s < LATE_STARTUP_S and edges.claim_first_start(uptime_s)
+        has_just_booted = edges.uptime_s() < LATE_STARTUP_S and edges.claim_first_start()
         return PreemptRunner(self.exchange, self.checks.reliability, delay_s, has_just_booted=has_just_booted)
 
     def _new_api_membership(self) -> ApiMembership | None:

@@ -201,9 +201,9 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     def unplugged(node: NodeName) -> int:
         return sum(evidence(node).is_unplugged(link.subnets) for link in inputs.links)
 
-    def waits_until(node: NodeName) -> int:
+    def preempt_rank(node: NodeName) -> int:
         delay = health[node].preempt_delay
-        return 0 if delay is None else delay.ends_at
+        return 0 if delay is None else delay.rank
 
     candidates = _Candidates(nodes)
     candidates.require(lambda node: node in health, "its speaker is down, or not in the memberlist cluster")
@@ -226,7 +226,7 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
     candidates.require(lambda node: health[node].steers is not Steers.NO, "its speaker does not steer")
     candidates.require(lambda node: health[node].steers is Steers.READY, "its speaker is starting")
     candidates.require(lambda node: _covers_segment(evidence(node).loaded, address, inputs), NOT_PROVEN)
-    candidates.prefer(waits_until, "it is in its preempt delay")
+    candidates.prefer(preempt_rank, "it is in its preempt delay")
     return candidates.nodes, candidates.left_out
 
 

@@ -82,7 +82,7 @@ class SpeakerContainer:
             links=netfilter.Links(place.world, node),
             kernel=node.quirks.kernel or netfilter.host_kernel(place.world, node),
             uptime_s=lambda: place.world.now - node.booted_at,
-            claim_first_start=lambda _: node.claim_first_start(self.pod.name),
+            claim_first_start=lambda: node.claim_first_start(self.pod.name),
             packet_socket=partial(sockets.NeighborSocket, place),
             request_tap=sockets.EmptyTap,
             data_path_probes=partial(sockets.DataPathProbes, place),

@@ -1,7 +1,5 @@
 """The preempt delay: its timer, what counts as a dropout, and its effect on elections."""
 
-import os
-import time
 
 import pytest
 from msgspec.structs import replace
@@ -23,8 +21,9 @@ FIRST, SECOND, THIRD = USUAL = decide(WEB, a_world("a b c", WEB)).ranking
 SETTLED = HealthReport(rules=max(Rules))
 BOOTING = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.BOOTING))
 WAIVED = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.WAIVED, 1_800_000_000))
-EARLIER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT, 1_800_000_000))
-LATER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_DROPOUTS, 1_800_000_001))
+EARLIER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT, 1_800_000_000, place=1))
+LATER = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT, 1_700_000_000, place=2))
+FLAKY = replace(SETTLED, preempt_delay=PreemptDelay(PreemptState.AFTER_DROPOUTS, 1_900_000_000, place=3))
 RECOVERING = replace(SETTLED, faults=(Fault(Check.KUBE_PROXY_FAILING, recovering=True),))
 
 
@@ -104,7 +103,8 @@ def election(*reports):
 @pytest.mark.parametrize(
     ("reports", "ranking"),
     [
-        pytest.param((LATER, EARLIER, SETTLED), (THIRD, SECOND, FIRST), id="by the end of the wait"),
+        pytest.param((LATER, EARLIER, SETTLED), (THIRD, SECOND, FIRST), id="in turn, whatever their clocks say"),
+        pytest.param((EARLIER, FLAKY, SETTLED), (THIRD, SECOND, FIRST), id="a booted node last"),
         pytest.param((RECOVERING, BOOTING, LATER), (THIRD, SECOND, FIRST), id="ahead of any fault"),
         pytest.param((WAIVED, SETTLED, SETTLED), USUAL, id="waived"),
         pytest.param((BOOTING, WAIVED, BOOTING), USUAL, id="all were away"),
@@ -130,9 +130,6 @@ def test_a_waiting_node_says_why_and_is_not_unhealthy():
 
 def test_only_one_start_after_a_boot_is_the_first(tmp_path):
     marker = tmp_path / "started"
-    assert claim_first_start(200, marker)
-    assert not claim_first_start(200, marker)
-    before_the_boot = time.time() - 300
-    os.utime(marker, (before_the_boot, before_the_boot))
-    assert claim_first_start(200, marker)
-    assert claim_first_start(200, tmp_path / "missing" / "started")
+    assert claim_first_start(marker)
+    assert not claim_first_start(marker)
+    assert claim_first_start(tmp_path / "missing" / "started")
