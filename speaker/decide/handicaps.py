@@ -31,7 +31,7 @@ _TERMINATING_HANDICAP = 0.5
 _MISSING_POD_HANDICAP = 0.25
 """The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
 _PREEMPT_DELAY_HANDICAP = 0.03125
-"""The largest handicap of a node in its preempt delay. It is the weakest tie-breaker, and smaller if the delay ends sooner."""
+"""The largest handicap of a node in its preempt delay. It is the weakest tie-breaker, and smaller if it has waited longer."""
 _MAY_SHUT_DOWN_HANDICAP = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is worse."""
 _DEGRADED_BESIDE_TERMINATING = 0.4375

@@ -247,7 +247,7 @@ class PreemptDelay(msgspec.Struct, frozen=True, array_like=True):
 
     state: PreemptState
     ends_at: int = UNKNOWN_END
-    """When the delay ends, in Unix time by the node's own clock. It orders the waiting nodes; only that node ends its wait."""
+    """When the delay ends, in Unix time by the node's own clock. Only that node ends its wait."""
     covers_routes: bool = False
     """Whether the routers have lost the node too. If they have not, a change of its routes would only break connections."""
     place: int = LAST_PLACE
