@@ -81,23 +81,17 @@ class Reboots:
         """Return the nodes that are in one of these stages."""
         return {node for node, stage in self.stages.items() if stage in stages}
 
-    def latest_boots(self, world: World, peers: PeerTable) -> set[NodeName]:
-        """Return the nodes that have booted last: about half of those that are up at most, because the rest get all the traffic."""
+    def latest_boots(self, world: World) -> list[NodeName]:
+        """Return the nodes that have just booted, the latest first."""
         if _PROXY_STARTING in world.cluster.health.get(world.me, _NO_REPORT).faults:
-            return set()  # A redirect would let probes pass through this node, which ends its wait for kube-proxy.
+            return []  # A redirect would let probes pass through this node, which ends its wait for kube-proxy.
 
         def boot_order(node: NodeName) -> tuple[float, str]:
             delay = world.cluster.health.get(node, _NO_REPORT).preempt_delay
             wait_ends_at = math.inf if delay is None else delay.ends_at
             return wait_ends_at, node
 
-        booted = self.nodes(Stage.BOOTING, Stage.BOOTED)
-        if not booted:
-            return set()
-        up = (peers.names | booted) - self.nodes(Stage.SPEAKER_STOPPED, Stage.SHUTTING_DOWN)
-        latest_first = sorted(booted, key=boot_order, reverse=True)
-        in_use_count = max(1, len(up) // 2)
-        return set(latest_first[: len(up) - in_use_count])
+        return sorted(self.nodes(Stage.BOOTING, Stage.BOOTED), key=boot_order, reverse=True)
 
     def _next_stage(
         self, node: NodeName, world: World, peers: PeerTable, in_use: Container[str | None], now: float

@@ -16,6 +16,8 @@ from speaker.steering.avoidance.endpoints import Redirects, ServiceRedirects
 
 WORK_PER_STEP: Final = 5_000
 """The size of a batch, in pairs of a port and an endpoint. Each takes a few microseconds."""
+OVERLOAD_MAX: Final = 3
+"""The factor by which avoiding booted nodes may multiply the new connections of the other Pods."""
 _WORK_PER_SERVICE: Final = 10
 
 
@@ -50,6 +52,7 @@ class RedirectTable:
         """The number of those Services on each node."""
         self._failed: AbstractSet[NodeName] = frozenset()
         self._doubtful: Sequence[AbstractSet[NodeName]] = ()
+        self._booted: Sequence[NodeName] = ()
         self._by_service: dict[ServiceKey, ServiceRedirects] = {}
         self._has_news = False
 
@@ -71,19 +74,23 @@ class RedirectTable:
                 self._users.update(nodes)
         return {node for node, count in self._users.items() if count}
 
-    def avoid(self, failed: AbstractSet[NodeName], *doubtful: AbstractSet[NodeName]) -> None:
+    def avoid(
+        self, failed: AbstractSet[NodeName], doubtful: Sequence[AbstractSet[NodeName]] = (), booted: Sequence[NodeName] = ()
+    ) -> None:
         """Set the nodes whose endpoints are avoided.
 
         Each group of `doubtful` nodes, the worst first, is avoided only for the Services that keep a ready endpoint without it.
+        The `booted` nodes probably work, so they are avoided, in this order, only within OVERLOAD_MAX.
         """
-        if not failed and not any(doubtful):
+        if not failed and not any(doubtful) and not booted:
             self.pending.clear()
             self._has_news |= bool(self._by_service)
             self._by_service.clear()
-        elif failed != self._failed or doubtful != self._doubtful:
+        elif failed != self._failed or doubtful != self._doubtful or booted != self._booted:
             self.pending |= dict.fromkeys(self._world.services)
         self._failed = failed
         self._doubtful = doubtful
+        self._booted = booted
 
     def work(self) -> Redirects | None:
         """Recompute one batch of pending Services. After the last batch, return all redirects if any has changed."""
@@ -115,4 +122,20 @@ class RedirectTable:
         for nodes in self._doubtful:
             if nodes and endpoints.has_ready_endpoint(slices, outside=avoided | nodes):
                 avoided = avoided | nodes
+        if self._booted:
+            avoided = avoided | _dispensable(self._booted, slices, avoided)
         return endpoints.redirects_of(view, service.addresses, slices, avoided, before)
+
+
+def _dispensable(nodes: Sequence[NodeName], slices: Sequence[EndpointSlice], avoided: AbstractSet[NodeName]) -> set[NodeName]:
+    """Return those of the `nodes` that a Service can do without, in addition to the `avoided` ones."""
+    ready = (endpoint for endpoint in endpoints.endpoints_in(slices) if endpoint.is_ready)
+    counts = Counter(endpoint.node_name for endpoint in ready if endpoint.node_name not in avoided)
+    remaining = counts.total()
+    needed = max(1, remaining / OVERLOAD_MAX)
+    dispensable = set()
+    for node in nodes:
+        if remaining - counts[node] >= needed:
+            remaining -= counts[node]
+            dispensable.add(node)
+    return dispensable

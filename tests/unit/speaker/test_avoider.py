@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube.objects import SERVICE_NAME_LABEL
-from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, NodeHealth
+from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, NodeHealth, PreemptDelay, PreemptState
 from speaker.decide.peer_table import PeerTable
 from speaker.inputs import cache_transform
 from speaker.steering.avoidance import endpoints
@@ -150,6 +150,18 @@ def chosen_nodes(avoider: Avoider) -> set[str]:
 def test_unreliable_nodes_get_no_new_connections_while_another_can_serve(unreliable, silent, chosen) -> None:
     hosts = a_table(members=set("1234") - set(silent), silent=silent)
     avoider, _ = steps([0], hosts, dict.fromkeys(unreliable, UNRELIABLE_NODE))
+    assert chosen_nodes(avoider) == set(chosen)
+
+
+@pytest.mark.parametrize(
+    ("booted", "silent", "chosen"),
+    [("1", "", "234"), ("321", "", "34"), ("21", "34", "2")],
+    ids=["one", "most", "the only ones alive"],
+)
+def test_the_latest_booted_nodes_are_avoided_while_a_third_of_the_pods_remains(booted, silent, chosen) -> None:
+    delays = {node: PreemptDelay(PreemptState.AFTER_BOOT, ends_at) for ends_at, node in enumerate(booted)}
+    health = {node: NodeHealth(preempt_delay=delay) for node, delay in delays.items()}
+    avoider, _ = steps([0], a_table(members=set("1234") - set(silent), silent=silent), health)
     assert chosen_nodes(avoider) == set(chosen)
 
 

@@ -71,12 +71,12 @@ def test_a_host_that_returns_without_a_speaker_is_avoided_for_a_minute_unless_it
 
 
 @pytest.mark.parametrize(
-    ("state", "expected"), [(PreemptState.AFTER_BOOT, "123"), (PreemptState.WAIVED, ""), (PreemptState.AFTER_DROPOUTS, "")]
+    ("state", "expected"), [(PreemptState.AFTER_BOOT, "1234"), (PreemptState.WAIVED, ""), (PreemptState.AFTER_DROPOUTS, "")]
 )
-def test_of_many_booted_nodes_the_first_stay_in_use(state, expected):
+def test_only_a_wait_after_a_boot_counts_and_the_latest_comes_first(state, expected):
     health = {node: NodeHealth(preempt_delay=PreemptDelay(state, ends_at)) for ends_at, node in enumerate("4321")}
     world = with_cluster(health=health)
     peers = a_table("1234")
     reboots = Reboots()
     stages_at(0, reboots, peers, world)
-    assert reboots.latest_boots(world, peers) == set(expected)
+    assert reboots.latest_boots(world) == list(expected)
