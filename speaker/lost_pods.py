@@ -1,4 +1,4 @@
-"""Chooses the Pods of a dead node that fast failover may mark not ready, and traffic steering may replace. Pure.
+"""Chooses the Pods of a dead node that fast failover may mark not ready, and whose connections may be redirected. Pure.
 
 Readiness belongs to the Pod, so a mark affects every Service that selects it, of any type. Each of them can therefore prevent it.
 """
@@ -34,7 +34,10 @@ Services = Mapping[ObjectKey, Service]
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A ready Pod on the dead node behind a Service in scope. `objection` says why its Services rule out marking it."""
+    """A ready Pod on the dead node that fast failover considers setting not ready.
+
+    `objection` says why its Services forbid it.
+    """
 
     namespace: str
     name: str
@@ -49,7 +52,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 class _Judgement(NamedTuple):
-    """How one Service affects the marking of its Pods: its objection, if any, and whether it is UDP or Local."""
+    """What one Service means for setting its Pods not ready: why it forbids that, if so, and whether it is UDP or Local."""
 
     objection: str
     udp: bool
@@ -57,7 +60,7 @@ class _Judgement(NamedTuple):
 
 
 class _ServedServices(NamedTuple):
-    """The Local Services of a group that have an endpoint on one node."""
+    """Among Services that share an IP, those with externalTrafficPolicy Local that have an endpoint on one node."""
 
     services: frozenset[ServiceKey]
     also_on: frozenset[NodeName]
@@ -88,7 +91,7 @@ class PodSelection:
         self._lb_class = lb_class
 
     def affected(self, slices: Iterable[EndpointSlice], scope: Scope) -> set[ObjectKey]:
-        """Return the Services in scope that have a ready endpoint on the node."""
+        """Return the Services that fast failover covers and that have a ready endpoint on the dead node."""
         on_node = {endpoint_slice.service_key for endpoint_slice in slices if self._is_ready_on_node(endpoint_slice)}
         return {key for key in on_node if self._in_scope(self._services.get(key), scope)}
 
@@ -200,7 +203,10 @@ class PodSelection:
 
 
 def pod_objection(candidate: Candidate, pod: Pod) -> str:
-    """Return why the Pod itself rules out marking it, or "". Database operators start a failover when a Pod turns not ready."""
+    """Return why a Pod is too stateful to be set not ready, or "".
+
+    Database operators start a failover when a Pod turns not ready.
+    """
     if candidate.opted_in or not (in_stateful_set(pod) or has_claim(pod)):
         return ""
     what = "belongs to a StatefulSet" if in_stateful_set(pod) else "has a volume claim"

@@ -99,7 +99,7 @@ class Marker:
         await asyncio.gather(*marks)
 
     async def _mark_in(self, namespace: str, services: AbstractSet[ObjectKey], scope: Scope) -> None:
-        """Mark a namespace's Pods behind these Services. Its EndpointSlices are read once per attempt."""
+        """Set the dead node's Pods behind these Services not ready, in one namespace. Its slices are read once per attempt."""
         if namespace not in self._unmarked:
             self._unmarked[namespace] = set()
             slices: list[EndpointSlice] = []

@@ -1,4 +1,4 @@
-"""Keeps the shares of the Services with direct server return up to date, and reports them.
+"""Keeps up to date, and reports, how direct server return divides each Service's connections among the nodes.
 
 With direct server return, several nodes serve one IP. A share is the part of its new connections
 that one node serves: with two Pods on node A and one on B, about 2/3 and 1/3. decide/shares.py
@@ -37,7 +37,7 @@ NOT_SELECTED: Final = "no L2Advertisement selects the Service; with BGP alone, g
 
 
 class _ServiceShares(msgspec.Struct, frozen=True):
-    """The shares of one Service's IPs. `obstacle` says why some or all of its IPs have none."""
+    """How the connections to one Service's IPs are divided among the nodes. `obstacle` says why some IP's are not."""
 
     by_ip: dict[IPAddress, Shares] = {}
     obstacle: str = ""
@@ -47,7 +47,7 @@ class _ServiceShares(msgspec.Struct, frozen=True):
     """Whether this is the one speaker that exports the shares as metrics."""
 
     def ratios(self) -> dict[tuple[IPAddress, NodeName], float]:
-        """Return the shares that this speaker exports."""
+        """Return each node's fraction of each IP's connections, for the metric; empty if another speaker exports it."""
         reported = self.by_ip if self.reported_here else {}
         return {(ip, node): ratio for ip, shares in reported.items() for node, ratio in shares.ratios.items()}
 
@@ -62,13 +62,13 @@ _NO_SHARES: Final = _ServiceShares()
 
 
 class _IpShares(msgspec.Struct):
-    """The shares of one IP according to each of its Services, and the Services that wait for kube-proxy."""
+    """How each Service on one IP would divide its connections among the nodes, and which Services wait for kube-proxy."""
 
     by_service: dict[ServiceKey, Shares] = {}
     waiting: set[ServiceKey] = set()
 
     def shares(self) -> Shares:
-        """Return the IP's effective shares.
+        """Return the division of the IP's connections among the nodes that takes effect.
 
         Services on one IP normally have equal shares, so the first by name stands for all.
         An IP is `waiting` if any of its Services waits for kube-proxy. Until that ends, this node
@@ -79,7 +79,7 @@ class _IpShares(msgspec.Struct):
 
 
 def _bgp_reporting_node(by_ip: Mapping[IPAddress, Shares]) -> NodeName | None:
-    """Return the first node by name that has a share of a Service; None if it has no shares."""
+    """Return the node that exports a BGP Service's metric: the first by name that serves connections; None if none does."""
     node_names: set[NodeName] = set()
     for shares in by_ip.values():
         node_names.update(shares.weights)
@@ -87,7 +87,10 @@ def _bgp_reporting_node(by_ip: Mapping[IPAddress, Shares]) -> NodeName | None:
 
 
 def _bgp_warning(obstacle: str, world: World) -> str:
-    """Return the text of the Event about an obstacle, if this is the first node by name that has a BGPPeer."""
+    """Return the Event text that says why direct server return is unavailable; empty unless this node should write it.
+
+    The first node by name that has a BGPPeer writes it.
+    """
     if not obstacle or world.me != bgp_shares.first_speaker(world.cluster):
         return ""
     if obstacle == bgp_shares.NO_PROBE_PASSED:
@@ -98,7 +101,7 @@ def _bgp_warning(obstacle: str, world: World) -> str:
 
 
 class DirectReturn:
-    """Computes and reports each node's share of the Services with direct server return.
+    """Computes and reports each node's share, or fraction of new connections, of the Services with direct server return.
 
     The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to traffic steering.
 
@@ -123,7 +126,9 @@ class DirectReturn:
         self._touched_ips: dict[IPAddress, None] = {}
 
     def sync(self, world: World, decided: Collection[ServiceKey] | None = None) -> None:
-        """Recompute the shares of the Services that were just `decided`, and of one batch of others; report what has changed.
+        """Recompute how connections are divided among the nodes, and report changes.
+
+        This covers the Services whose election was just `decided`, and one batch of pending ones.
 
         Without `decided`, any Service may have changed.
         """
@@ -165,7 +170,7 @@ class DirectReturn:
             self._report(key, before, after)
 
     def _publish(self) -> None:
-        """Rebuild the public `shares` mapping for the IPs that have changed."""
+        """Update `shares`, the division of connections among nodes that callers read, for the IPs that have changed."""
         if not self._touched_ips:
             return
         shares = dict(self.shares)
@@ -190,7 +195,7 @@ class DirectReturn:
         return self._compute_for_layer2(service)
 
     def _compute_for_layer2(self, service: Service) -> _ServiceShares:
-        """Compute a layer 2 Service's shares, which the announcing node reports."""
+        """Divide a layer 2 Service's connections among the nodes. The announcing node reports the result."""
         world = self._world
         decision = self._plan.decisions.get(service.key)
         if decision is None or decision.addresses != service.addresses:
@@ -213,7 +218,7 @@ class DirectReturn:
         return _ServiceShares(by_ip, reported_here=announces_here)
 
     def _compute_for_bgp(self, service: Service, pool: PoolName) -> _ServiceShares:
-        """Compute a BGP Service's shares. One IP of a dual-stack Service may have shares while the other has none."""
+        """Divide a BGP Service's connections among the nodes. With dual-stack, that may succeed for only one IP."""
         world = self._world
         by_ip = {}
         obstacles = []
@@ -252,7 +257,7 @@ class DirectReturn:
             self._gauge.labels(key, str(ip), node).set(ratio)
 
     def status(self) -> DirectReturnStatus:
-        """Return the shares of each IP, and why annotated Services have none, for /status."""
+        """Return, for /status, each node's fraction of each IP's connections, and why annotated Services are not divided."""
         obstacles: dict[str, str] = {}
         without_return_route = set()
         for key, service_shares in self._by_service.items():

@@ -51,7 +51,10 @@ class Reporter:
         self._forwarded_to: set[NodeName] = set()
 
     def problems(self, forwarding_problem: str, avoidance_problem: str, *, quietly: bool = False) -> None:
-        """Report why each part does not work; empty if it does. `quietly` leaves out the log and the Event."""
+        """Report why connection forwarding and endpoint avoidance do not work; an empty reason means that the part works.
+
+        `quietly` leaves out the log and the Event.
+        """
         self._problem = _describe_problems(forwarding_problem, avoidance_problem)
         self._metrics.available.set(not self._problem)
         self._metrics.failing.labels("connections").set(bool(forwarding_problem))

@@ -142,13 +142,13 @@ class Steering:
             self._timer.no_later_than(self._now() + (0 if is_due else TICK_S))
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
-        """Prepare for another announcement of these IPs."""
+        """Prepare the forwarding rules before these IPs are announced again, since another node may have served them."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
             self._forwarder.announcing(addresses, self._now(), cut_off=self._hears_no_host_or_client())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
-        """Record that another speaker has announced an IP of this node."""
+        """Record that another node has announced one of this node's IPs, and so may have accepted connections to it."""
         self._forwarder.claimed(address, node, self._now())
         self._step_soon()
 
@@ -159,12 +159,12 @@ class Steering:
             self._avoider_timer.no_later_than(self._now())
 
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
-        """Connect layer 2: the IPs that it is handing over, and what to call when IPs may no longer be held."""
+        """Register the IPs that layer 2 is handing to other nodes, and a callback for when delayed announcements may go out."""
         self._handing_over = handing_over
         self._on_release = on_release
 
     def held_until(self, address: IPAddress) -> float:
-        """Return until when to wait for the rules of an IP; 0 once they are loaded."""
+        """Return until when an IP's announcement waits for its forwarding rules; 0 once they are loaded."""
         return self._forwarder.holds.until.get(address, 0.0)
 
     def is_starting(self) -> bool:
@@ -207,7 +207,7 @@ class Steering:
         self._timer.no_later_than(self._now())
 
     def _step_unless_deferred(self) -> None:
-        """Run a step now, unless one is already scheduled during a backlog of decisions.
+        """Recompute the rules now, unless that is already scheduled while Services are queued for their elections.
 
         During a backlog each step finds new rules to load, and each load would cause the next step.
         """
@@ -281,7 +281,7 @@ class Steering:
         self._report()
 
     def _to_watch(self) -> Watched:
-        """Return where to listen for clients, to find out whether this node is cut off."""
+        """Return the interfaces and IPs on which to count client packets, to find out whether this node is partitioned."""
         forwarder = self._forwarder
         if not self._peers.is_alone() or not forwarder.phase.can_forward:
             return frozenset()

@@ -1,4 +1,4 @@
-"""Reads the Pods that avoidance/workloads.py asks for, with the permission of fast failover."""
+"""Fetches one Pod of each workload to learn whether it is stateless, using fast failover's RBAC permission."""
 
 from __future__ import annotations
 

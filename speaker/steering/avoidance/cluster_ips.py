@@ -43,7 +43,7 @@ class _LostPod(NamedTuple):
 
 
 class _ServiceEntry(NamedTuple):
-    """The redirects of one Service. `size` is what they count toward TARGETS_MAX."""
+    """The DNAT targets for one Service's cluster IPs. `size` is its ports times its endpoints, which TARGETS_MAX limits."""
 
     size: int
     backends: dict[Frontend, tuple[Backend, ...]]
@@ -51,7 +51,7 @@ class _ServiceEntry(NamedTuple):
 
 
 class ClusterIpTable:
-    """The redirects of cluster IPs away from some `lost` nodes. Call work() while it `is_busy`."""
+    """Computes DNAT redirects that keep cluster IP traffic off the `lost` nodes. Call work() while it `is_busy`."""
 
     def __init__(self, caches: Caches, coverage: Coverage, lost: AbstractSet[NodeName]) -> None:
         self.lost = lost
@@ -68,15 +68,15 @@ class ClusterIpTable:
 
     @property
     def is_busy(self) -> bool:
-        """Whether work() has yet to return the current redirects."""
+        """Whether changes are still queued, or new redirects have yet to be returned to the caller."""
         return bool(self._to_index or self._to_judge or self._to_redirect or self._has_news)
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
-        """Take note that these Services or their slices have changed, or that one of their Pods was read."""
+        """Queue these Services for recomputing, because they or their slices changed, or one of their Pods was fetched."""
         self._to_index |= dict.fromkeys(sorted(services))
 
     def work(self) -> ClusterIpRedirects | None:
-        """Do a part of the work. After the last, return all redirects, unless none has changed."""
+        """Process one batch of queued changes. After the last batch, return all redirects if any has changed."""
         done = 0
         while done < WORK_PER_STEP:
             if self._to_index:
@@ -94,7 +94,7 @@ class ClusterIpTable:
         return None
 
     def _index(self, key: ServiceKey) -> int:
-        """Find a Service's Pods on the lost nodes, and return the work done."""
+        """Index a Service's Pods on the lost nodes, and return the cost: the number of endpoints examined."""
         slices = self._caches.slices_of(key)
         on_lost_nodes = [endpoint for endpoint in endpoints_in(slices) if endpoint.node_name in self.lost]
         pods = {_pod_of(key, endpoint) for endpoint in on_lost_nodes}
@@ -111,7 +111,7 @@ class ClusterIpTable:
         return _endpoint_count(slices)
 
     def _judge(self, pod: _LostPod) -> int:
-        """Find out whether fast failover covers a Pod, and return the work done."""
+        """Record whether fast failover would set a Pod not ready, and return the cost: the number of endpoints examined."""
         services = self._services_of[pod]
         if not services:
             del self._services_of[pod]
@@ -130,7 +130,7 @@ class ClusterIpTable:
         return _endpoint_count(slices)
 
     def _redirect(self, key: ServiceKey) -> int:
-        """Update a Service's entry, and return the work done."""
+        """Recompute the redirects of a Service's cluster IPs, and return the cost: its ports times its endpoints."""
         before = self._entries.pop(key, None)
         entry = self._entry_for(key)
         self._has_news |= entry != before

@@ -1,4 +1,7 @@
-"""Tells from the caches which of a node's Pods fast failover covers, because no API server may be left to ask. Pure."""
+"""Predicts which of a node's Pods fast failover would set not ready. Pure.
+
+It uses only cached objects, because the last API server may have died with the node.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _READY: Final = EndpointConditions(ready=True)
 
 
 class Coverage:
-    """The rules of lost_pods.py, applied to the cached Services and to the Pods that `workloads` has read."""
+    """Applies fast failover's rules for choosing Pods (lost_pods.py) to cached Services and sampled Pods."""
 
     def __init__(self, caches: Caches, scope: Scope, lb_class: str) -> None:
         self.workloads = Workloads(caches, scope)
@@ -41,9 +44,10 @@ class Coverage:
         return PodSelection(node, unusable, services, world, self._lb_class).candidates(unmarked, self._scope)
 
     def covers(self, pod: str, node: NodeName, lost: AbstractSet[NodeName], slices: Sequence[EndpointSlice]) -> bool:
-        """Return whether fast failover covers a Pod, given the slices of all its Services.
+        """Return whether fast failover would set a Pod not ready, given the EndpointSlices of all its Services.
 
-        A mark is also withheld if it could leave an external IP unannounced. A redirect cannot do that, so announcements are ignored.
+        Fast failover also spares a Pod if an external IP could become unannounced. A redirect cannot cause that, so that rule
+        is ignored.
         """
         without_announcements = World(node)
         for candidate in self.candidates(node, lost, slices, without_announcements):
@@ -54,7 +58,7 @@ class Coverage:
 
 
 def without_marks(endpoint_slice: EndpointSlice, nodes: AbstractSet[NodeName]) -> EndpointSlice:
-    """Return an EndpointSlice in which the endpoints on these nodes are ready."""
+    """Return a copy of an EndpointSlice with these nodes' endpoints set to ready, which undoes fast failover's changes."""
     endpoints = list(endpoint_slice.endpoints or ())
     for index, endpoint in enumerate(endpoints):
         if endpoint.node_name in nodes:

@@ -1,4 +1,4 @@
-"""Chooses the endpoints for new connections while some nodes are avoided. Pure."""
+"""Chooses the endpoints that get a Service's new connections while those on failed nodes are bypassed. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Backend: TypeAlias = tuple[IPAddress, int]
 
 
 class PodRedirects(msgspec.Struct):
-    """The redirects for connections to Pod IPs on an avoided node; see pod_table.py."""
+    """The DNAT redirects from the IPs of a failed node's Pods to healthy Pods; see pod_table.py."""
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     pairs: set[tuple[IPAddress, IPAddress]] = set()
@@ -55,7 +55,7 @@ class ClusterIpRedirects(msgspec.Struct):
 
 
 class Redirects(msgspec.Struct):
-    """The redirects for the Services that have an endpoint on an avoided node."""
+    """The DNAT redirects that send new connections to healthy endpoints instead of those on failed or rebooting nodes."""
 
     backends: dict[Frontend, tuple[Backend, ...]] = {}
     own_only: set[Frontend] = set()
@@ -72,17 +72,17 @@ class Redirects(msgspec.Struct):
 
     @property
     def all_backends(self) -> dict[Frontend, tuple[Backend, ...]]:
-        """The replacement backends of all redirected frontends: cluster IPs, external IPs and Pod IPs."""
+        """The DNAT targets for each redirected IP, protocol and port: of cluster IPs, external IPs and Pod IPs."""
         return self.cluster_ips.backends | self.backends | self.pods.backends
 
     @property
     def all_own_only(self) -> set[Frontend]:
-        """The frontends that are redirected only for this node and its Pods."""
+        """The destinations (IP, protocol and port) that are redirected only if the client is this node or one of its Pods."""
         return self.own_only | self.cluster_ips.backends.keys()
 
     @property
     def all_flows(self) -> dict[FlowGroup, NodeName]:
-        """All flows to avoided endpoints, both through Services and directly to Pod IPs."""
+        """The flows to bypassed endpoints, through Services or directly to Pod IPs, each with the endpoint's node."""
         return dict(chain(self.flows.items(), self.cluster_ips.flows.items(), self.pods.flows.items()))
 
     def still_valid(self, wanted: Redirects) -> bool:
@@ -117,7 +117,7 @@ def has_ready_endpoint(slices: Iterable[EndpointSlice], *, outside: AbstractSet[
 
 
 class ServiceRedirects(msgspec.Struct, frozen=True):
-    """The redirects of one Service. `size` is what they count toward TARGETS_MAX."""
+    """The DNAT redirects of one Service. `size` is its ports times its endpoints, which TARGETS_MAX limits."""
 
     redirects: Redirects
     size: int
@@ -148,7 +148,7 @@ def redirects_of(
     avoided: AbstractSet[str],
     before: ServiceRedirects | None = None,
 ) -> ServiceRedirects | None:
-    """Return the redirects for a Service with these IPs; None if it is not affected.
+    """Return the DNAT redirects that keep a Service's IPs off the `avoided` nodes; None if it has no endpoint there.
 
     An endpoint that is no longer ready counts too, and so does one that was avoided `before` and is gone: kube-proxy may not know yet.
     """
@@ -182,7 +182,7 @@ def redirects_of(
 def without(
     service: Service, addresses: Iterable[IPAddress], slices: Collection[EndpointSlice], is_avoided: Callable[[Endpoint], bool]
 ) -> Redirects:
-    """Return the backends of each port of these IPs without the avoided endpoints, and the flows to those."""
+    """Return redirects from each port of these IPs to the endpoints that are not avoided, and the flows to those that are."""
     redirects = Redirects()
     for address in addresses:
         family = f"IPv{address.version}"

@@ -1,4 +1,4 @@
-"""Pairs each port of a lost Pod with its clients and its replacements, for pod_table.py. Pure."""
+"""Chooses which healthy Pods get the connections to each port of a failed node's Pod, and from which clients. Pure."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class Listing(NamedTuple):
 
     @property
     def workload(self) -> str:
-        """The name that its Pod shares with those of the same template."""
+        """The Pod's name without its last suffix, which is the same for all Pods of a ReplicaSet or DaemonSet."""
         _, name = self.pod
         return workload_of(name)
 
 
 class PodChoice:
-    """Chooses replacements for lost Pods from their Services' EndpointSlices, and collects them in `redirects`.
+    """Chooses healthy Pods of the same Services to take the connections of a failed node's Pods, and fills `redirects`.
 
     It redirects no port that one of the `headless` Services lists, and none of the IPs in `non_pods`.
     """
@@ -94,7 +94,7 @@ class PodChoice:
         return [endpoint_slice for key in sorted(self._services_on[node]) for endpoint_slice in self._slices[key]]
 
     def add(self, candidate: Candidate, node: NodeName, unusable: AbstractSet[NodeName]) -> None:
-        """Redirect each port of each IP of a Pod that has both a client and a replacement."""
+        """Redirect each IP and port of a failed node's Pod, if a local Pod may connect to it and a healthy Pod serves it."""
         pod = (candidate.namespace, candidate.name)
         addresses = {listing.address for listing in self._by_pod[pod] if listing.node == node}
         for address in sorted(filter(is_ip, addresses)):
@@ -125,7 +125,10 @@ class PodChoice:
         ]
 
     def _replacements(self, lost: str, port: int, services: set[ServiceKey], unusable: AbstractSet[NodeName]) -> list[str]:
-        """Return the IPs of the replacements. Another workload behind the same Service may be a canary, so it comes last."""
+        """Return the IPs of ready Pods that can take the connections to one port of the unreachable Pod IP `lost`.
+
+        Pods of its own workload are preferred, because another workload behind the same Service may be a canary.
+        """
         serving: list[set[tuple[str, str | None]]] = []
         for key in services:
             ready = (listing for listing in self._by_service[key] if listing.is_pod and listing.ready and port in listing.ports)

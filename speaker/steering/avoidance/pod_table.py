@@ -1,4 +1,4 @@
-"""Decides which Pods on avoided nodes are replaced, for the connections of an ingress controller. Pure.
+"""Redirects an ingress controller's direct connections from the Pods of a failed node to healthy Pods. Pure.
 
 An ingress controller connects to Pods by their own IPs, which it learns from a watch that may have died with their node. Redirecting
 such a TCP connection overrides what a program asked for, so each of its three parties is chosen narrowly:
@@ -50,7 +50,7 @@ class _Source(NamedTuple):
 
 
 class PodTable:
-    """Maintains the redirects from Pods on avoided nodes to their replacements.
+    """Maintains the DNAT redirects from the IPs of Pods on failed or unreliable nodes to healthy Pods of the same Services.
 
     Call changed() after every change of a Service, and then update(). It costs nothing while no node is avoided.
     """
@@ -113,7 +113,11 @@ class PodTable:
         return _Source(self._caches.cached_service(key), contents, self.workloads.pods_read(key))
 
     def _is_involved(self, key: ServiceKey, world: World) -> bool:
-        """Return whether a Service matters for Pod redirects: it has a client Pod here, a Pod on an avoided node, or its IP."""
+        """Return whether a Service affects the redirects of Pod IPs.
+
+        It does if it is one of our LoadBalancer Services with a Pod on this node, has a Pod on a failed or unreliable node, or
+        lists such a Pod's IP.
+        """
         nodes: set[str] = {*self._failed, *self._unreliable}
         if key in world.services:
             nodes.add(world.me)
@@ -147,7 +151,7 @@ class PodTable:
         return choice.redirects
 
     def _clients(self, world: World) -> dict[str, set[ServiceKey]]:
-        """Return the IP of each client, with its LoadBalancer Services."""
+        """Return the IPs of the local Pods whose outgoing connections are redirected, each with its LoadBalancer Services."""
         own_node = world.cluster.nodes.get(world.me)
         host_addresses = set(map(str, own_node.addresses)) if own_node else set()
         opted_out: set[tuple[str, str]] = set()

@@ -59,7 +59,7 @@ class Reboots:
         self._entries: dict[NodeName, _StageEntry] = {}
 
     def step(self, world: World, peers: PeerTable, in_use: Container[str | None], now: float) -> None:
-        """Move each node to its next stage. `in_use` has the missing nodes on which an endpoint is in use."""
+        """Advance each node's reboot stage. `in_use` has the missing nodes with an endpoint that kube-proxy may still use."""
         for node in sorted({*self._entries, *peers.watched(), *_with_signs(world)}):
             stage = self._next_stage(node, world, peers, in_use, now)
             if stage is None:
@@ -126,7 +126,7 @@ def _with_signs(world: World) -> set[NodeName]:
 
 
 def _has_speaker(node: NodeName, world: World, peers: PeerTable) -> bool:
-    """Return whether a node's speaker is a member, also in the snapshot, which brings its report a moment later."""
+    """Return whether a node's speaker is in memberlist, and also in `world`, which gets its health report a moment later."""
     members = world.cluster.members
     return node in peers.names and (members is None or node in members)
 

@@ -1,4 +1,4 @@
-"""Updates the redirects incrementally while nodes are avoided. Pure."""
+"""Recomputes, in batches, the DNAT redirects that keep external IP traffic off failed nodes. Pure."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from speaker.steering.avoidance.redirect_table import Caches
 
 
 class _LostNode(msgspec.Struct):
-    """The Services of a node's redirected Pods, and each port of those Pods with each replacement that it has had."""
+    """What to clean up when a failed node returns: its Pods' Services, and each Pod port with each IP it was redirected to."""
 
     services: set[ServiceKey] = set()
     flows: set[tuple[Frontend, IPAddress]] = set()
@@ -39,11 +39,11 @@ class StaleFlows:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no flow can become due."""
+        """Whether no redirected flows are left to delete, now or later."""
         return not self._by_node
 
     def follow(self, redirects: PodRedirects) -> None:
-        """Record the current redirects."""
+        """Remember the flows that these redirects can create, so that their conntrack entries can be deleted later."""
         if redirects is self._redirects:
             return
         self._redirects = redirects
@@ -100,7 +100,7 @@ class StaleFlows:
         return {(frontend, address) for frontend, address in flows if frontend not in self._redirects.backends}
 
     def _is_back(self, node: NodeName, peers: PeerTable) -> bool:
-        """Return whether a node runs. Of one that returns without a speaker, only its endpoints tell."""
+        """Return whether a failed node is up again. If it returns without a speaker, only its ready endpoints show that."""
         if node in peers.watched():
             return peers[node].host is Host.ANSWERS
         if node in peers.members:

@@ -43,7 +43,7 @@ _UNKNOWN: Final = _Sample(Nature.UNKNOWN, has_owner=False)
 
 
 class Unread(NamedTuple):
-    """A Pod that should be read, by its name in the namespace of its Service."""
+    """A Pod that has yet to be fetched from the API server, by its name in the namespace of its Service."""
 
     service: ServiceKey
     pod: str
@@ -71,11 +71,11 @@ class Workloads:
         """The Pods that were read, by Service and name, for as long as they are endpoints."""
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
-        """Take note that these Services, of any type, or their slices have changed."""
+        """Queue these Services, of any type, for a check for new workloads, because they or their slices changed."""
         self._changed.update(services)
 
     def next_unread(self, world: World) -> Unread | None:
-        """Return a Pod to read, if one is left."""
+        """Return a Pod to fetch from a workload that is not classified yet; None if all are."""
         for key in sorted(self._changed):
             self._follow(key, world)
         self._changed = set()

@@ -1,8 +1,8 @@
-"""Direct server return with BGP: divides the connections of an IP among the nodes of a segment. No I/O.
+"""Direct server return with BGP: divides an IP's connections among the nodes of one layer 2 segment. No I/O.
 
-Every node of the segment computes the same shares, and passes each packet to the node that holds
-its share. So it does not matter which node the router chooses, or that it later chooses another.
-decide/shares.py does the same for layer 2.
+A node's share is the fraction of new connections that it serves. Every node of the segment computes the same shares, and
+forwards each packet to the node that serves it. So it does not matter which node the router chooses, or that it later chooses
+another. decide/shares.py does the same for layer 2.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def _obstacle(address: IPAddress, inputs: Inputs) -> str:
 
 
 def _shares(address: IPAddress, inputs: Inputs) -> Shares:
-    """Compute each node's share of an IP for which direct server return is possible."""
+    """Compute the fraction of an IP's new connections that each node serves under direct server return."""
     weights = _weights(inputs)
     if not any(service.ready for service in inputs.services):
         weights = {}
@@ -163,7 +163,7 @@ def _weights(inputs: Inputs) -> dict[NodeName, int]:
 
 
 class _Candidates:
-    """The nodes that may still get a share, and the reason for each that may not."""
+    """A shrinking list of the nodes that may serve an IP's connections, with the reason for each node that was dropped."""
 
     def __init__(self, nodes: list[NodeName]) -> None:
         self.nodes = nodes
@@ -184,7 +184,7 @@ class _Candidates:
 
 
 def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -> tuple[list[NodeName], dict[NodeName, str]]:
-    """Return the nodes that hold a share, and why the others do not."""
+    """Return the nodes that should serve an IP's new connections, and why each of the others should not."""
     health = inputs.cluster.health
     services = inputs.services
     local_services = [service for service in services if service.policy is TrafficPolicy.LOCAL]
@@ -233,7 +233,7 @@ def _choose_holders(nodes: list[NodeName], address: IPAddress, inputs: Inputs) -
 def _reaches_router(node: NodeName, inputs: Inputs) -> bool:
     """Return whether a node has a BGP session for these Services, or had all its sessions before a speaker restart.
 
-    A node forwards while its speaker is replaced, so its share need not move there and back.
+    A node keeps forwarding while its speaker restarts, so its traffic need not move away and back.
     """
     health = inputs.cluster.health[node]
     if health.restart.had_all_sessions:
@@ -263,7 +263,7 @@ def _is_on_segment(node: NodeName, address: IPAddress, inputs: Inputs) -> bool:
 
 
 def _covers_segment(subnet_ids: tuple[int, ...], address: IPAddress, inputs: Inputs) -> bool:
-    """Return whether a node's published subnets include one of each interface to a router."""
+    """Return whether these subnet hashes include a subnet of every interface between this node and its routers."""
     published = set(subnet_ids)
     return all(published.intersection(map(subnet_id, subnets)) for subnets in _subnets(address, inputs))
 

@@ -1,5 +1,9 @@
 """Passes each packet to the node that has its connection. docs/development/steering.md is the specification.
 
+An IP's connections are hashed into buckets. A bucket's holder is the node that gets its new connections, and a node that only
+finishes old ones drains it. Together they form the bucket's ring, which a packet travels until a node recognises it. With
+direct server return, a node's share is the fraction of the buckets that it holds.
+
 Nothing here does I/O. forwarder.py owns the state, and the other modules are its parts:
 
     when it acts       phase.py, inheritance.py

@@ -26,13 +26,19 @@ from speaker.steering.forwarding.rings import Rings
 
 
 class Delays(msgspec.Struct, frozen=True):
-    """The nodes whose shares must not change yet. Those that are `away` have no speaker, perhaps for minutes."""
+    """The nodes whose part of the traffic must not change yet, because they cannot update their forwarding rules.
+
+    Those that are `away` have no speaker, perhaps for minutes.
+    """
 
     nodes: frozenset[NodeName] = frozenset()
     away: frozenset[NodeName] = frozenset()
 
     def assignment(self, shares: Shares, rings: Rings) -> dict[NodeName, BucketSet]:
-        """Return the buckets to assign now. Delayed nodes neither gain nor lose any, as long as another node can serve."""
+        """Return the hash buckets whose new connections each node should get now.
+
+        Nodes that cannot update their rules yet neither gain nor lose any, as long as another node can serve.
+        """
         delayed = self.nodes & shares.weights.keys()
         if not delayed:
             return dict(shares.assignment)
@@ -44,7 +50,7 @@ class Delays(msgspec.Struct, frozen=True):
 
 
 def delays_in(world: World, coming_back: Iterable[NodeName]) -> Delays:
-    """Return the other nodes whose shares must not change yet, because they are restarting or rejoining."""
+    """Return the other nodes whose part of the traffic must not change yet, because they are restarting or rejoining."""
     restarting = _restarting(world.cluster, world.me)
     return Delays(restarting.nodes.union(coming_back), restarting.away)
 
@@ -59,9 +65,10 @@ def _restarting(cluster: Cluster, me: NodeName) -> Delays:
 
 
 class Comebacks:
-    """Tracks the nodes that rejoin after being declared dead, and delays changes to their shares.
+    """Briefly withholds new connections from nodes that rejoin memberlist after being declared dead.
 
-    Call follow() with each change of the members' health, and take_due() at wake_times().
+    They must first be told which connections other nodes accepted meanwhile, or they would reset them. Call follow() with each
+    change of the members' health, and take_due() at wake_times().
     """
 
     def __init__(self) -> None:
@@ -70,7 +77,9 @@ class Comebacks:
         self._tell_at = 0.0
 
     def follow(self, before: Health, after: Health, now: float) -> None:
-        """Start a delay for each node that rejoins with READY rules, and cancel all delays if a member has left.
+        """Start withholding traffic from each node that rejoins with its rules loaded.
+
+        If a member has left, end all such delays.
 
         A speaker that has restarted is not READY when it joins, and asks the others itself.
         """
@@ -90,5 +99,5 @@ class Comebacks:
         return sorted(self.until)
 
     def wake_times(self) -> Iterable[float]:
-        """Return the times at which a delay expires or a report is due."""
+        """Return when a rejoined node gets its traffic back, or must be told again about this node's connections."""
         return (min(until, self._tell_at) for until in self.until.values())

@@ -1,4 +1,4 @@
-"""How a draining node leaves the rings of an IP.
+"""Connection draining: when packets stop being forwarded to a node that only finishes its old connections to an IP.
 
 Another node (Drain) leaves when it says so, when it has had a fault for some time, or when nothing is heard of it.
 
@@ -63,12 +63,15 @@ class Drain:
     """Until when a node with a fault gets packets. UDP may end earlier, because new flows go round the ring too."""
 
     def follow_link(self, fault: DrainFault | None, *, reported_unreliable: bool) -> None:
-        """Record the node's report about its link. A lost node reports nothing, so its last report holds."""
+        """Record whether the draining node's link flaps or loses packets. While it is unreachable, its last report counts."""
         stays_unreliable = self.has_unreliable_link and fault is DrainFault.LOST
         self.has_unreliable_link = stays_unreliable or reported_unreliable
 
     def follow_fault(self, fault: DrainFault | None, silent_at: float, grace_s: float, now: float) -> bool:
-        """Record the node's present fault, and since when its host is silent. Return whether the fault is new."""
+        """Record the draining node's fault, and set when TCP and UDP forwarding to it ends. Return whether the fault is new.
+
+        `silent_at` is when its host stopped answering.
+        """
         is_new = fault is not None and fault is not self.fault
         self.fault = fault
         if fault is None:
@@ -82,7 +85,7 @@ class Drain:
 
 
 class Progress(Enum):
-    """How far this node has drained."""
+    """How far this node is in draining its old connections to an IP."""
 
     SERVING = auto()
     """It has connections, or may still get some."""
@@ -103,16 +106,16 @@ class OwnDrain:
     _stays_until: float = field(default=0.0, init=False)
 
     def connections_in(self, buckets: BucketSet) -> int:
-        """Return how many connections the last count found in these buckets."""
+        """Return how many of this node's connections were in these hash buckets when they were last counted."""
         counts = self.counts or Counter()
         return sum(count for bucket, count in counts.items() if bucket in buckets)
 
     def stay_until(self, until: float) -> None:
-        """Keep the rules at least this long, even without connections."""
+        """Keep this node's forwarding rules for the IP at least until this time, even without connections."""
         self._stays_until = max(self._stays_until, until)
 
     def counted(self, counts: Counter[int], drained: BucketSet, now: float, *, may_get_more: bool) -> None:
-        """Record this node's connection counts, and advance towards DONE if the `drained` buckets are empty."""
+        """Record this node's connection count per hash bucket, and advance towards DONE if the `drained` ones have none."""
         self.counts = counts
         self.counted_at = now
         if may_get_more or self.connections_in(drained):

@@ -1,7 +1,8 @@
-"""Decides which packets this node passes on, and when it may announce an IP.
+"""Decides which packets this node forwards to other nodes, and when it may announce an IP.
 
-Inputs change the rings (placement.py), and may raise questions to other speakers (questions.py). Once none is open,
-step() turns the rings into policies and orders their rules. Their loading ends the holds on announcements (holds.py).
+Inputs change the record of which nodes have connections to each IP (placement.py), and may cause queries to other speakers
+(questions.py). Once none is open, step() turns that record into forwarding policies and requests their nftables rules.
+Announcements are delayed until those are loaded (holds.py).
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Forwarder:
             self._start(now)
 
     def _start(self, now: float) -> None:
-        """Start forwarding: rebuild the rings from the inherited rules, and by querying the other speakers."""
+        """Start forwarding: learn which nodes have connections from the previous speaker's rules and from other speakers."""
         self._follow_shares(self.placement.shares, now)
         owners = self.placement.owners
         inherited_ips = [ip for ip in self._peers.world.sharers if self.inherited.has_rules_for(ip)]
@@ -123,7 +124,7 @@ class Forwarder:
         return any(address in self.placement.rings for address in addresses)
 
     def decided(self, world: World, changes: Collection[Change], shares: Mapping[IPAddress, Shares], now: float) -> None:
-        """Update the rings from a batch of election results and the shares of all IPs."""
+        """Update which nodes serve each IP, from a batch of election results and the weights of direct server return."""
         if self.phase.has_plan and shares:
             self._comebacks.follow(self._peers.world.cluster.health, world.cluster.health, now)
         self._peers = Peers(self._peers.table, world)
@@ -186,7 +187,7 @@ class Forwarder:
                     self.questions.ask_on_rejoin(node, address, now)
 
     def claimed(self, address: IPAddress, node: NodeName, now: float) -> None:
-        """Record that another speaker has announced an IP of this node."""
+        """Record that another node has announced one of this node's IPs, and so may have accepted connections to it."""
         if self.phase.can_forward and address not in self.placement.shares:
             self.placement.add(node, address, ALL, now)
 
@@ -311,7 +312,7 @@ class Forwarder:
     # Outputs
 
     def step(self, now: float, *, cut_off: bool = False) -> orders.Order:
-        """Update the rings, queue the messages that are due, and return the work for the rule loader.
+        """Expire finished drains, queue the messages that are due, and return the nftables and conntrack work to do.
 
         While this node is `cut_off`, the silence of the others proves nothing.
         """
@@ -370,18 +371,18 @@ class Forwarder:
         )
 
     def to_count(self) -> dict[IPAddress, BucketSet]:
-        """Return the buckets whose connections the loader should count: those that this node drains and has rules for."""
+        """Return, by IP, the hash buckets in which to count this node's draining connections, once its rules are loaded."""
         draining = {ip: rings for ip, rings in self.placement.rings.items() if rings.own_drain is not None}
         return {ip: rings.drained_by(self._me) for ip, rings in draining.items() if self._is_loaded(ip)}
 
     def take_outbox(self) -> Outbox:
-        """Return the messages to send, once."""
+        """Return and clear the queued messages to other speakers."""
         outbox = self._outbox
         self._outbox = []
         return outbox
 
     def reports(self, now: float) -> Reports:
-        """Return a view of the current rings, from which messages and statistics are built."""
+        """Return a builder of messages and statistics about which nodes currently have connections to each IP."""
         return Reports(self._me, self.placement, self.loaded.in_effect, self._peers, now)
 
     def wake_at(self, stepped_at: float) -> float | None:

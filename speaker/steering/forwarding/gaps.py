@@ -1,4 +1,4 @@
-"""Keeps track of this node's IPs whose connections would not survive a move. It checks only what has changed."""
+"""Tracks which of this node's IPs would lose their connections in a move to another node. It rechecks only what has changed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Gaps:
         return next(iter(self._by_service.values()), "")
 
     def decided(self, services: Iterable[ServiceKey]) -> None:
-        """Take note of Services whose decisions have changed."""
+        """Mark these Services for a recheck, because their election results have changed."""
         self._stale.update(dict.fromkeys(services))
 
     def probed(self) -> None:
@@ -38,7 +38,7 @@ class Gaps:
         self._inputs = ()
 
     def update(self, world: World) -> None:
-        """Check the Services that the changes may affect."""
+        """Recheck, for each Service that may have changed, whether its connections would survive a move to the next node."""
         inputs = (world.cluster, world.links)
         if inputs != self._inputs:
             self._by_service = {}

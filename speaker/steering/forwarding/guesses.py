@@ -1,4 +1,4 @@
-"""Guesses which nodes have served in this node's place, while it was cut off or had no speaker.
+"""Guesses which nodes accepted connections to this node's IPs while it was partitioned or had no speaker.
 
 They are those that the election, or the shares, choose without this node. They may be unable to answer, so they
 enter the rings at once. But a node that never had the IP has no rules, and keeps every packet that it is passed.
@@ -25,7 +25,7 @@ from speaker.steering.forwarding.placement import Placement
 
 
 class Guess(NamedTuple):
-    """A node that may have connections to an IP in these buckets, but has not confirmed it."""
+    """A node that may have connections to an IP in these hash buckets, but has not confirmed it."""
 
     node: NodeName
     address: IPAddress

@@ -1,7 +1,8 @@
-"""Holds the announcement of an IP back until its rules are loaded. Without them, it would reset the others' connections.
+"""Delays an IP's announcement until its forwarding rules are loaded, or this node would reset other nodes' connections.
 
-In a planned move the last owner serves meanwhile, so the hold lasts until the latest policy is wholly in effect.
-In a failover nobody serves. Any policy since the failure then ends the hold, even while buckets wait for seeding.
+In a planned move the previous owner serves meanwhile, so the delay lasts until the latest rules are wholly in effect. In a
+failover nobody serves. Any rules computed since the failure then end the delay, even while connections are still being copied
+from conntrack.
 """
 
 from __future__ import annotations

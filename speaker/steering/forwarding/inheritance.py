@@ -27,11 +27,11 @@ class Inheritance(msgspec.Struct, frozen=True):
     """
 
     def has_rules_for(self, address: IPAddress) -> bool:
-        """Return whether inherited rules pass on the packets for an external IP."""
+        """Return whether the rules left by the previous speaker forward the packets for an external IP."""
         return address in self.in_rules
 
     def leads_to(self, hops: Iterable[Hop]) -> bool:
-        """Return whether inherited rules pass packets to a neighbor, by any of its addresses."""
+        """Return whether the rules left by the previous speaker forward packets to any of these next hops."""
         return not self.in_rules.isdisjoint(hops)
 
     def may_have_connections(self, address: IPAddress) -> bool:

@@ -1,4 +1,7 @@
-"""Turns the rings of an IP into itineraries: on which interface its packets go to which neighbor.
+"""Computes itineraries: the next hops, on each interface, for packets whose connection is on another node.
+
+Connections are hashed into buckets. A bucket's ring consists of its holder, which gets the new connections, and the nodes that
+drain old ones.
 
 A packet whose connection this node does not have goes to the holder of its bucket. From there it makes a "lap" of the bucket's
 ring, until a node knows it. A lap is in the order of the nodes' names, on which all speakers agree. Each node knows only its
@@ -47,7 +50,10 @@ NO_BYPASS: Final = UdpBypass()
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """The rings of an IP and the state of their nodes. IPs with equal layouts have equal itineraries on an interface."""
+    """The input for computing an IP's next hops: the nodes with connections in each hash bucket, and their state.
+
+    IPs with equal layouts have equal next hops on an interface.
+    """
 
     rings: tuple[tuple[Ring, BucketSet], ...]
     joining: BucketSet = NONE
@@ -60,7 +66,7 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 class Lap(msgspec.Struct, frozen=True):
-    """This node's next hop for a packet that travels round a ring of `size` nodes.
+    """This node's next hop for a packet that visits `size` nodes in turn, until one recognises its connection.
 
     It is `next`, unless `outdated` or `final` applies.
     """
@@ -78,10 +84,11 @@ class Lap(msgspec.Struct, frozen=True):
 
 
 class Itinerary(msgspec.Struct, frozen=True):
-    """Where the packets of some buckets go if this node does not have their connection.
+    """The next hops for the packets of some hash buckets, if this node does not have their connection.
 
-    `holder` is None if they stay here. If this node is in the ring, they also go round it.
-    UDP has a lap of its own, which may leave nodes out, and which `by_ports` replaces for some ports.
+    `holder` is the node that gets new connections; None if they stay here. If this node may have connections in these buckets,
+    packets also visit each other such node, by way of `tcp` or `udp`. UDP may skip nodes, and `by_ports` overrides it for some
+    ports.
     """
 
     buckets: BucketSet
@@ -92,12 +99,12 @@ class Itinerary(msgspec.Struct, frozen=True):
 
     @property
     def in_ring(self) -> bool:
-        """Whether this node holds or drains the buckets."""
+        """Whether this node may have connections in these hash buckets, new or draining."""
         return self.tcp.size > 0
 
     @property
     def hops(self) -> list[Hop]:
-        """All neighbors to which this itinerary can forward a packet."""
+        """All neighbors to which these packets can be forwarded."""
         hops = [self.holder]
         for lap in (self.tcp, self.udp, *dict(self.by_ports).values()):
             hops += [lap.next, lap.outdated, lap.final]
@@ -123,7 +130,7 @@ ItinerariesByDevice: TypeAlias = tuple[tuple[Device, tuple[Itinerary, ...]], ...
 
 
 class Stance(Enum):
-    """What this node does with a new connection that the holder passes back to it."""
+    """What this node does with a new connection that it forwarded to the responsible node, and that node sent back."""
 
     ACCEPTS = auto()
     """It serves the connection. The holder has not seen the move, or waits for kube-proxy."""
@@ -134,7 +141,7 @@ class Stance(Enum):
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What to do with the packets for one IP. A bucket without an itinerary stays here."""
+    """How to forward the packets for one IP. Packets of a hash bucket without next hops are delivered locally."""
 
     itineraries: ItinerariesByDevice
     has_shares: bool = False
@@ -150,22 +157,25 @@ class Policy(msgspec.Struct, frozen=True):
 
     @property
     def devices(self) -> list[Device]:
-        """The interfaces on which packets are passed on."""
+        """The interfaces on which the IP's packets are forwarded to other nodes."""
         return [device for device, _ in self.itineraries]
 
     @property
     def all_itineraries(self) -> list[Itinerary]:
-        """The itineraries of all interfaces."""
+        """The next hops for each group of hash buckets, of all interfaces in one list."""
         return [itinerary for _, itineraries in self.itineraries for itinerary in itineraries]
 
     @property
     def inside(self) -> BucketSet:
-        """The buckets in which both this node and another may have connections. The rules must recognise the local ones."""
+        """The hash buckets in which both this node and another may have connections.
+
+        The rules must recognise the local ones.
+        """
         return BucketSet.union(itinerary.buckets for itinerary in self.all_itineraries if itinerary.in_ring)
 
     @property
     def outside(self) -> BucketSet:
-        """The buckets whose packets all go to their holder, because this node is not in their ring."""
+        """The hash buckets in which this node has no connections, so that all their packets go to the node that serves them."""
         return BucketSet.union(itinerary.buckets for itinerary in self.all_itineraries if not itinerary.in_ring)
 
 
@@ -185,7 +195,7 @@ def device(link: Link, links: Iterable[Link]) -> Device:
 
 
 def itineraries(me: NodeName, layout: Layout, on_link: Callable[[NodeName], Hop | None]) -> tuple[Itinerary, ...]:
-    """Return the next hops for each group of an IP's buckets on one link.
+    """Return the next hops on one link for an IP's packets, grouped by the hash buckets that are forwarded alike.
 
     `on_link` returns None for a node that is not on the link, which is then left out.
     """
@@ -205,14 +215,17 @@ def itineraries(me: NodeName, layout: Layout, on_link: Callable[[NodeName], Hop 
 
 
 class _LinkView(msgspec.Struct, frozen=True):
-    """Computes next hops from an IP's rings, for this node and one link."""
+    """Computes this node's next hops on one link, from which nodes have connections to an IP."""
 
     me: NodeName
     layout: Layout
     on_link: Callable[[NodeName], Hop | None]
 
     def itinerary(self, ring: Ring, *, is_joining: bool) -> Itinerary:
-        """Return the next hops for the packets of one ring, as an Itinerary without buckets."""
+        """Return the next hops for packets whose connection may be on any node in `ring`. The caller fills in the buckets.
+
+        The first node gets the new connections. `is_joining` says that it has not confirmed its rules yet.
+        """
         holder = ring[0]
         if self.me not in ring:
             return Itinerary(NONE, self.on_link(holder))
@@ -228,9 +241,9 @@ class _LinkView(msgspec.Struct, frozen=True):
         return Itinerary(NONE, to_holder, tcp, udp, by_ports)
 
     def is_needed(self, itinerary: Itinerary, ring: Ring) -> bool:
-        """Return whether an itinerary needs rules, because it forwards packets now or soon will.
+        """Return whether these next hops need nftables rules, because packets are forwarded now or soon will be.
 
-        Connections can be copied from conntrack while the holder is still joining.
+        Early rules let connections be copied from conntrack while the node that takes over still loads its own.
         """
         if itinerary.holder or itinerary.tcp.next:
             return True
@@ -265,7 +278,7 @@ class _LinkView(msgspec.Struct, frozen=True):
         return Lap(next_hop, size)
 
     def _in_order(self, nodes: Iterable[NodeName]) -> list[NodeName]:
-        """Return the other nodes on the link, in the order in which a lap from here visits them."""
+        """Return the other nodes on the link in forwarding order: by name, starting after this node and wrapping around."""
         reachable = sorted(node for node in nodes if self.on_link(node))
         after_me = [node for node in reachable if node > self.me]
         before_me = [node for node in reachable if node < self.me]

@@ -17,7 +17,7 @@ from speaker.decide.buckets import ALL, BucketSet
 
 
 class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections-query/v1"):
-    """A request from `node` for the buckets of these IPs in which the recipient may have connections."""
+    """A query from `node`: in which hash buckets of these IPs may the recipient have connections."""
 
     node: NodeName
     addresses: tuple[str, ...] = ()
@@ -30,18 +30,18 @@ class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="l
 
     @property
     def is_poll(self) -> bool:
-        """Whether this is a periodic poll, and not the query of a node that joins a ring."""
+        """Whether this is a periodic poll of a draining node, rather than a query that the sender's rules wait for."""
         return not self.joining
 
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
-        """`buckets`, parsed, for each of the `addresses`."""
+        """The hash buckets for which the sender has loaded rules, for each queried IP; all of them if it lists none."""
         listed = _parse(self.buckets)
         return {ip: listed.get(ip, ALL) for ip in map(ip_address, self.addresses)}
 
 
 class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="lb.metallb-py.io/connections/v1"):
-    """A report of the buckets in which `node` may have connections. A draining node also sends it unasked."""
+    """A report of the hash buckets in which `node` may have connections to each IP. A draining node also sends it unasked."""
 
     node: NodeName
     connections: dict[str, int]
@@ -55,12 +55,12 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
 
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
-        """The sender's buckets for each IP, parsed from `buckets`."""
+        """The hash buckets in which the sender may have connections, for each IP."""
         return _parse(self.buckets or {})
 
     @cached_property
     def absent_buckets(self) -> dict[NodeName, dict[IPAddress, BucketSet]]:
-        """The buckets of each node without a speaker, parsed from `absent`."""
+        """The hash buckets in which nodes without a running speaker still have connections, by node and IP."""
         return {node: _parse(buckets) for node, buckets in self.absent.items()}
 
 
@@ -85,7 +85,7 @@ def decode(payload: bytes) -> Message | None:
 
 
 def as_text(buckets_by_ip: Mapping[IPAddress, BucketSet]) -> dict[str, str]:
-    """Return buckets as the messages carry them."""
+    """Encode each IP's set of hash buckets for a message, as a hexadecimal bit mask."""
     return {str(ip): f"{buckets.mask:x}" for ip, buckets in buckets_by_ip.items()}
 
 

@@ -22,7 +22,7 @@ _CACHED_ITINERARIES_MAX = 256
 
 
 class _ItinerariesKey(NamedTuple):
-    """The cache key for itineraries: IPs with equal keys are forwarded alike."""
+    """The key of the next-hop cache: IPs with equal keys are forwarded alike."""
 
     layout: Layout
     version: int
@@ -126,7 +126,10 @@ class Neighbors:
         return health.steers is not Steers.NO and not unproven
 
     def itineraries_by_device(self, address: IPAddress, layout: Layout) -> ItinerariesByDevice:
-        """Return an IP's itineraries on each interface that has some. IPs that are alike get one object."""
+        """Return the next hops for an IP's packets on each interface that has some.
+
+        IPs that are alike get one cached object.
+        """
         links = self.links(address)
         key = _ItinerariesKey(layout, address.version, tuple(link.index for link in links))
         if key not in self._itineraries:
@@ -165,7 +168,10 @@ class Neighbors:
         return ""
 
     def _on_link(self, link: Link, version: int, node: NodeName) -> Hop | None:
-        """Return a node's IP address on a link, or else its MAC address there. A router would send the packet back here."""
+        """Return the next hop to a node on a link: its IP address there, or else its MAC address; None if it is not there.
+
+        The node must be on-link, because a router would send the packet back here.
+        """
         health = self._last_health.get(node, NodeHealth())
         # Without a BGP session that has failed, lost carrier may be a flap that connections survive.
         if health.peers_down and health.evidence is not None and health.evidence.is_unplugged(link.subnets):

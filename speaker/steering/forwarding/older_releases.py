@@ -29,7 +29,7 @@ def reads_probe_results(health: Health) -> bool:
 def with_buckets(
     answer: RingAnswer, asked: Iterable[IPAddress], rings_by_ip: Mapping[IPAddress, Rings], now: float
 ) -> RingAnswer:
-    """Convert an answer from release 0.4 to the current format. It names no buckets, only the IPs with connections."""
+    """Convert an answer from release 0.4, which lists only the IPs with connections, to today's format with hash buckets."""
     if answer.buckets is not None:
         return answer
     buckets = dict.fromkeys(asked, NONE)

@@ -1,4 +1,4 @@
-"""What the forwarder asks of the kernel, and the results that loading/loader.py brings back."""
+"""The requests for nftables and conntrack work that forwarder.py sends to loading/loader.py, and their results."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class RulesFound(msgspec.Struct, frozen=True):
 
 
 class ConnectionsFound(msgspec.Struct, frozen=True):
-    """Loader result: the IPs of `Order.to_look_up` to which this node has connections."""
+    """Loader result: those of the requested IPs to which conntrack shows open connections on this node."""
 
     addresses: frozenset[IPAddress]
 
@@ -54,11 +54,11 @@ class RulesLoaded(msgspec.Struct, frozen=True):
 
 
 class RulesLost(msgspec.Struct, frozen=True):
-    """Another program has deleted the table."""
+    """Loader result: another program has deleted the nftables forwarding table."""
 
 
 class Counted(msgspec.Struct, frozen=True):
-    """Loader result: the number of connections in each bucket of `Order.to_count`, as of the time `began`."""
+    """Loader result: this node's draining connections, counted by IP and hash bucket, as of the time `began`."""
 
     counts: Mapping[IPAddress, Counter[int]]
     began: float

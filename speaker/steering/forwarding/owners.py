@@ -25,7 +25,10 @@ class Owners:
         """The node that each IP last left, and when."""
 
     def won_at_start(self, address: IPAddress) -> None:
-        """Record that this node wins an IP before its plan is complete. An earlier winner came from a partial view."""
+        """Record that this node won an IP's election during start-up, so it must ask who has connections to it.
+
+        An earlier winner is forgotten, because it came from a partial view of the cluster.
+        """
         self.unsurveyed.add(address)
         self.by_ip.pop(address, None)
 
@@ -53,7 +56,7 @@ class Owners:
         return {node} if now - left_at < HANDOVER_WAIT_S else set()
 
     def surveyed(self, addresses: Iterable[IPAddress]) -> None:
-        """Record that all speakers have been asked about these IPs."""
+        """Record that all speakers have been asked whether they have connections to these IPs."""
         self.unsurveyed.difference_update(addresses)
 
     def forget(self, address: IPAddress) -> None:

@@ -25,7 +25,7 @@ _NO_REPORT: Final = NodeHealth()
 class Peers:
     """A stateless view of the other nodes' ability to forward and serve connections.
 
-    Where a method takes `shares`, they are those of the IP, if it has any.
+    A method's `shares` say how direct server return divides the IP's connections; None if the IP does not use it.
     """
 
     table: PeerTable
@@ -43,14 +43,14 @@ class Peers:
         return not self.has_speaker(node) or self._health(node).restart.loads_rules
 
     def may_answer(self, node: NodeName) -> bool:
-        """Return whether a node's speaker can answer a ring query. One without traffic steering ignores it."""
+        """Return whether a node's speaker can answer a query about its connections. One without traffic steering cannot."""
         health = self.world.cluster.health.get(node)
         if health is not None and health.steers is Steers.NO:
             return False
         return self.has_speaker(node) and not self.table.is_alone()
 
     def will_answer(self, node: NodeName) -> bool:
-        """Return whether a node is expected to answer queries: may_answer() holds, and it has published a health report."""
+        """Return whether a node should answer queries: its speaker is reachable, and reports that traffic steering is on."""
         return node in self.world.cluster.health and self.may_answer(node)
 
     def fault(self, node: NodeName, address: IPAddress, shares: Shares | None) -> DrainFault | None:

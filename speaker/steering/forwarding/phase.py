@@ -35,12 +35,12 @@ class ForwardingPhase(Enum):
 
     @property
     def has_plan(self) -> bool:
-        """Whether the speaker has decided about every Service once. From then on, it sees each move."""
+        """Whether the speaker has run every Service's election once. From then on, it sees each move of an IP."""
         return self not in {ForwardingPhase.CHECKING, ForwardingPhase.PLANNING}
 
     @property
     def can_forward(self) -> bool:
-        """Whether rules would work on this node."""
+        """Whether forwarding rules would work on this node: nft, conntrack and kube-proxy have passed their checks."""
         return self not in {ForwardingPhase.CHECKING, ForwardingPhase.OFF}
 
     @property

@@ -1,4 +1,6 @@
-"""Keeps the rings of all IPs in line with the elections, the shares and the other speakers' messages.
+"""Tracks which nodes have connections to each IP, from elections, direct server return and other speakers' messages.
+
+__init__.py defines the terms.
 
 An IP is of one of four kinds:
 
@@ -56,11 +58,11 @@ class Placement:
         self._moves: Moves = defaultdict(set)
 
     def is_routed(self, address: IPAddress) -> bool:
-        """Return whether a BGP IP has shares."""
+        """Return whether an IP is advertised by BGP and uses direct server return."""
         return address in self.shares and self.shares[address].routed
 
     def is_formerly_routed(self, address: IPAddress) -> bool:
-        """Return whether an IP has lost its BGP shares, and has no layer 2 owner either."""
+        """Return whether a BGP IP has stopped using direct server return, and no node announces it in layer 2 either."""
         return address not in self.shares and address not in self.owners.by_ip
 
     def needs_rules(self, address: IPAddress) -> bool:
@@ -68,20 +70,26 @@ class Placement:
         return address in self.rings and (address in self.shares or self.rings[address].is_draining)
 
     def all_have_rules(self, address: IPAddress) -> bool:
-        """Return whether every node with a share of an IP already has forwarding rules for it.
+        """Return whether an IP uses direct server return, and every node that serves it already has forwarding rules for it.
 
-        Even a holder that is still joining then passes on what it does not serve.
+        Even a node that has not loaded the latest change then forwards what it does not serve.
         """
         return address in self.shares and address not in self._with_new_shares
 
     def rings_of(self, address: IPAddress) -> Rings | None:
-        """Return an IP's rings. If none are kept, return new ones with only its owner; None if it has no owner either."""
+        """Return the record of which nodes may have connections to an IP.
+
+        If none is stored, return a new one with only the announcing node; None if no node announces the IP.
+        """
         if address not in self.rings and address in self.owners.by_ip:
             return Rings(self._me, {self.owners.by_ip[address]: ALL})
         return self.rings.get(address)
 
     def _kept_rings(self, address: IPAddress) -> Rings | None:
-        """Return an IP's rings, and store them if they are new. prune() removes them again."""
+        """Return the record of which nodes may have connections to an IP, and store it if it is new.
+
+        prune() removes it again.
+        """
         if rings := self.rings_of(address):
             self.rings[address] = rings
         return rings
@@ -91,7 +99,11 @@ class Placement:
     def follow_decision(
         self, decision: Decision, with_shares: Container[IPAddress], phase: ForwardingPhase, now: float
     ) -> None:
-        """Update the owner and the rings from an election result. The buckets of IPs `with_shares` do not move with the owner."""
+        """Apply an election result: the winner gets the IPs' new connections, and the previous owner drains its old ones.
+
+        For IPs with direct server return (`with_shares`) only the owner is recorded, because their traffic does not move with
+        it.
+        """
         winner = decision.winner
         if winner is None:
             return
@@ -129,7 +141,7 @@ class Placement:
             self._moves[address] |= last_holders
 
     def take_moves(self) -> Moves:
-        """Return and clear the pending moves: for each IP, the nodes to query about their connections."""
+        """Return and clear the IPs whose traffic was reassigned, each with the nodes to query about their connections."""
         moves = self._moves
         self._moves = defaultdict(set)
         return moves
@@ -137,7 +149,7 @@ class Placement:
     # Shares
 
     def follow_shares(self, shares: Mapping[IPAddress, Shares], delays: Delays, phase: ForwardingPhase, now: float) -> None:
-        """Reassign buckets according to the shares of all IPs.
+        """Redistribute the new connections of each IP with direct server return, according to the node weights in `shares`.
 
         The mapping and its values are the same objects until they change.
         """
@@ -177,9 +189,9 @@ class Placement:
         self._assign(address, assignment, now)
 
     def _apply_routed_shares(self, address: IPAddress, wanted: Shares, before: Shares | None, now: float) -> None:
-        """Apply a BGP IP's shares, and add the nodes that are new to them to every ring.
+        """Divide a BGP IP's new connections as `wanted`, and treat newly included nodes as draining in every hash bucket.
 
-        Until a node takes part in the shares, the router places its connections, so it may have some in any bucket.
+        Until a node is included, the router's ECMP chooses its connections, so it may have some in any bucket.
         """
         self.owners.forget(address)
         had_rings = address in self.rings
@@ -206,26 +218,26 @@ class Placement:
     # Nodes that begin to drain
 
     def add(self, node: NodeName, address: IPAddress, buckets: BucketSet, now: float) -> None:
-        """Record that a node may have connections in these buckets. Another node begins as a guess."""
+        """Record that a node may have connections to an IP in these hash buckets. Another node starts as unconfirmed."""
         if rings := self._kept_rings(address):
             rings.add(node, buckets, now)
 
     def reached(self, node: NodeName, now: float) -> None:
-        """Start draining a node's buckets here, because the node has just become reachable on a link.
+        """Start draining the connections that this node served for another, which has just become reachable on a link.
 
-        Until now the owner could not forward that node's share, and has served it itself.
+        Until now the announcing node could not forward that node's part of the traffic, and has served it itself.
         """
         for address in self.shares.keys() & self.rings.keys():
             if self.owners.by_ip.get(address) == self._me:
                 self.add(self._me, address, self.rings[address].buckets_of(node), now)
 
     def follow_poll(self, poll: RingQuery, now: float) -> None:
-        """Record for which buckets another node has rules."""
+        """Record, from another speaker's periodic poll, the hash buckets for which it has loaded forwarding rules."""
         for address in poll.buckets_by_ip.keys() & self.rings.keys():
             self.rings[address].polled(poll.node, poll.buckets_by_ip[address], now)
 
     def follow_answer(self, answer: RingAnswer, peers: Peers, now: float) -> None:
-        """Update the rings from a node's answer, which also covers draining nodes that have no speaker."""
+        """Record where a node reports having connections. Its answer also covers draining nodes that have no speaker."""
         for address, buckets in answer.buckets_by_ip.items():
             # Of a formerly routed IP, no node can tell which of its connections are old.
             if self.is_formerly_routed(address) or not peers.serves_tcp(answer.node, address, self.shares.get(address)):
@@ -281,7 +293,7 @@ class Placement:
                 rings.own_drain.stay_until(now + CATCH_UP_S)
 
     def wake_times(self, now: float) -> Iterable[float]:
-        """Yield when a node with a fault stops getting packets."""
+        """Yield the times at which forwarding to a failed, draining node ends."""
         for rings in self.rings.values():
             for drain in rings.drains.values():
                 if drain.fault:
@@ -290,12 +302,12 @@ class Placement:
     # Cleaning up
 
     def expire_fresh(self) -> None:
-        """Mark all buckets as needing a new copy from conntrack, because the nftables sets were lost."""
+        """Require all local connections to be copied from conntrack again, because the nftables sets were lost."""
         for rings in self.rings.values():
             rings.expire_fresh()
 
     def prune(self) -> None:
-        """Drop the rings that need no rules."""
+        """Stop tracking the IPs that need no forwarding rules: those without direct server return or a draining node."""
         for address in [ip for ip in self.rings if not self.needs_rules(ip)]:
             del self.rings[address]
         self._with_new_shares = set(filter(self._has_joining_holder, self._with_new_shares))
@@ -311,6 +323,6 @@ class Placement:
         self._applied.pop(address, None)
 
     def forget_rings(self) -> None:
-        """Drop all rings, because this node cannot forward."""
+        """Forget which nodes have connections to any IP, because this node cannot forward."""
         self.rings.clear()
         self._applied.clear()

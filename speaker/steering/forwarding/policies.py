@@ -1,4 +1,4 @@
-"""Turns the rings of each IP, and the state of their nodes, into the policy that the rules are rendered from."""
+"""Computes each IP's forwarding policy, the input of the nftables rules, from the nodes that have connections to it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from speaker.steering.forwarding.udp_bypass import udp_bypass
 
 
 def policies_for(placement: Placement, neighbors: Neighbors, peers: Peers, now: float) -> Policies:
-    """Return the policy of each IP whose packets can be passed to some node."""
+    """Return the forwarding policy of each IP whose packets can be forwarded to another node."""
     policies = {}
     for address in placement.rings:
         policy = _policy(address, placement, neighbors, peers, now)

@@ -1,7 +1,7 @@
-"""Tracks the queries to other speakers that must be answered before this node loads its rules.
+"""Tracks the queries to other speakers that must be answered before this node loads its forwarding rules.
 
-A node that joins a ring knows only its last holder. It asks that node, and then the others that the answer names.
-Rules that were loaded earlier would leave those out, and so reset their connections.
+A node that takes traffic over knows only who served it last. It asks that node, and then the draining nodes that the answer
+names. Rules that were loaded earlier would leave those out, and so reset their connections.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ class _Question:
 
 
 class Questions:
-    """The unanswered ring queries, at most one for each node. Call take_due() after any change, and at wake_times()."""
+    """The unanswered queries to other speakers about their connections, at most one for each node.
+
+    Call take_due() after any change, and at wake_times().
+    """
 
     def __init__(self, me: NodeName) -> None:
         self._me = me
@@ -51,7 +54,7 @@ class Questions:
         return self._open[node].unanswered if node in self._open else ()
 
     def ask(self, node: NodeName, addresses: Collection[IPAddress], until: float, *, survey: bool = False) -> None:
-        """Ask a node about these IPs. A question that is open already keeps its deadline."""
+        """Queue a query to a node about its connections to these IPs. A query that is open already keeps its deadline."""
         if not addresses:
             return
         question = self._open.setdefault(node, _Question(until, survey))
@@ -62,7 +65,7 @@ class Questions:
         self._asked[node].update(addresses)
 
     def ask_on_rejoin(self, node: NodeName, address: IPAddress, now: float) -> None:
-        """Ask a node that this one has lost while it was cut off itself.
+        """Query a node about its connections to an IP, although it dropped out of memberlist while this node was partitioned.
 
         The node may really be dead. So there is only one wait until rejoined(), or a bouncing link would renew it for ever.
         """
@@ -73,7 +76,7 @@ class Questions:
             self._open[node].awaits_rejoin = True
 
     def rejoined(self) -> None:
-        """Reset the wait of ask_on_rejoin(), because this node is in contact with another again."""
+        """Allow a new wait for answers after the next partition, because this node is in contact with another again."""
         self._rejoin_by = None
 
     def answered(self, answer: RingAnswer) -> dict[NodeName, set[IPAddress]]:

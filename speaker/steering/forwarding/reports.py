@@ -1,4 +1,4 @@
-"""Writes what this speaker says about its rings: answers, the messages of each round, and figures for the operator."""
+"""Builds this speaker's reports about who has connections to each IP: answers, periodic messages, and counts for operators."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from speaker.steering.forwarding.rings import Rings
 
 @dataclass(frozen=True, slots=True)
 class Reports:
-    """Builds messages and statistics from a read-only snapshot of the rings."""
+    """Builds messages and statistics from a read-only view of which nodes have connections to each IP."""
 
     me: NodeName
     placement: Placement
@@ -47,7 +47,7 @@ class Reports:
         return RingQuery(self.me, addresses, buckets=as_text(partly))
 
     def answer(self, to: NodeName, asked: Iterable[IPAddress], *, is_question: bool = False) -> RingAnswer:
-        """Build this node's report of its buckets and connections, for the IPs that were asked about and those that it drains."""
+        """Build the report of where this node has connections, and how many, for the `asked` IPs and those that it drains."""
         owners = self.placement.owners.by_ip
         buckets = {ip: ALL if owners.get(ip) == self.me else NONE for ip in asked}
         reported = {ip: rings for ip, rings in self.placement.rings.items() if ip in buckets or self._has_news(rings)}
@@ -64,31 +64,31 @@ class Reports:
         return RingAnswer(self.me, connections, as_text(buckets), tuple(sorted(others)), self._absent(reported, to))
 
     def _has_news(self, rings: Rings) -> bool:
-        """Return whether connections drain here, or the last one has just ended."""
+        """Return whether this node must report on an IP unasked: it still has old connections, or the last has just ended."""
         own = rings.own_drain
         if own is None:
             return False
         return own.progress is Progress.EMPTY or own.connections_in(rings.drained_by(self.me)) > 0
 
     def _not_loaded(self, address: IPAddress, rings: Rings) -> BucketSet:
-        """Return the buckets that this node holds, but that its loaded rules still send straight to another holder.
+        """Return the hash buckets that are assigned to this node, but that its loaded rules still forward to another.
 
-        Such rules would end a packet's way round the ring.
+        With such rules, a packet would not visit the remaining nodes that may have its connection.
         """
         if address not in self.loaded:
             return NONE
         return rings.held_by(self.me) & self.loaded[address].outside
 
     def _drained_behind(self, holder: NodeName, rings: Rings) -> BucketSet:
-        """Return the buckets that this node drains and whose connections it reports to `holder`.
+        """Return the hash buckets whose draining connections this node reports to `holder`, which gets their new ones.
 
-        With several rings, each holder hears only of its own buckets, so that no connection is shown twice.
+        If the buckets have different nodes, each hears only of its own, so that no connection is shown twice.
         """
         drained = rings.drained_by(self.me)
         return drained if len(rings.buckets_by_ring) == 1 else drained & rings.held_by(holder)
 
     def _absent(self, reported: Mapping[IPAddress, Rings], to: NodeName) -> dict[NodeName, dict[str, str]]:
-        """Return the buckets of the nodes that are known to drain and still work, but have no speaker."""
+        """Return the hash buckets of healthy nodes that are known to have old connections, but have no speaker to say so."""
         absent: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
         for address, rings in reported.items():
             for node, drain in rings.drains.items():
@@ -100,7 +100,7 @@ class Reports:
         return {node: as_text(buckets) for node, buckets in absent.items()}
 
     def forwarded(self) -> dict[IPAddress, dict[NodeName, int | None]]:
-        """Return how many connections each node has in the buckets that this one holds; None until they are counted."""
+        """Return how many old connections this node forwards to each draining node, by IP; None until they are counted."""
         forwarded: dict[IPAddress, dict[NodeName, int | None]] = defaultdict(dict)
         for address, rings in self.placement.rings.items():
             if rings.drains and not self.placement.is_formerly_routed(address):

@@ -1,4 +1,4 @@
-"""Which nodes may have connections to one IP.
+"""Tracks which nodes may have connections to one IP, for each of the buckets into which connections are hashed.
 
 Each bucket has a ring: first its holder, which gets the new connections, and then the nodes that drain, the latest
 holder first. This order only tells their age; a lap has its own.
@@ -28,7 +28,11 @@ Ring: TypeAlias = tuple[NodeName, ...]
 
 
 class Rings:
-    """The rings of one IP, as node `me` sees them."""
+    """The nodes that may have connections to one IP, as node `me` sees them.
+
+    Connections are hashed into buckets. A bucket's ring lists its holder, which gets the new connections, and then the nodes
+    that drain old ones.
+    """
 
     def __init__(self, me: NodeName, assignment: Assignment, *, by_client: bool = False) -> None:
         self.buckets_by_ring: Mapping[Ring, BucketSet] = {(node,): buckets for node, buckets in assignment.items()}
@@ -51,7 +55,7 @@ class Rings:
 
     @property
     def is_draining(self) -> bool:
-        """Whether any node drains."""
+        """Whether any node still serves old connections whose hash bucket has moved to another node."""
         return bool(self.drains) or self.own_drain is not None
 
     @property
@@ -65,19 +69,19 @@ class Rings:
         return any(not drain.is_guess for drain in self.drains.values())
 
     def buckets_of(self, node: NodeName) -> BucketSet:
-        """Return the buckets that a node holds or drains."""
+        """Return the hash buckets in which a node may have connections, new or draining."""
         return self._where(lambda ring: node in ring)
 
     def held_by(self, node: NodeName) -> BucketSet:
-        """Return the buckets that a node holds."""
+        """Return the hash buckets whose new connections go to a node."""
         return self._where(lambda ring: node == ring[0])
 
     def drained_by(self, node: NodeName) -> BucketSet:
-        """Return the buckets that a node drains."""
+        """Return the hash buckets in which a node only finishes old connections."""
         return self._where(lambda ring: node in ring[1:])
 
     def contested(self) -> BucketSet:
-        """Return the buckets in which both this node and another may have connections."""
+        """Return the hash buckets in which both this node and another may have connections."""
         return self._where(lambda ring: len(ring) > 1)
 
     def promised(self) -> BucketSet:
@@ -87,7 +91,7 @@ class Rings:
         return buckets - self._unknown
 
     def others_in(self, buckets: BucketSet) -> set[NodeName]:
-        """Return the other nodes in the rings of these buckets."""
+        """Return the other nodes that may have connections in these hash buckets."""
         nodes: set[NodeName] = set()
         for ring, of_ring in self.buckets_by_ring.items():
             if of_ring & buckets:
@@ -95,7 +99,7 @@ class Rings:
         return nodes - {self._me}
 
     def holders_of(self, buckets: BucketSet) -> set[NodeName]:
-        """Return the holders of these buckets."""
+        """Return the nodes that get the new connections of these hash buckets."""
         return {ring[0] for ring, of_ring in self.buckets_by_ring.items() if of_ring & buckets}
 
     def _where(self, condition: Callable[[Ring], bool]) -> BucketSet:
@@ -104,7 +108,10 @@ class Rings:
     # Moves
 
     def assign(self, assignment: Assignment, now: float) -> set[NodeName]:
-        """Give buckets to their new holders. Return the last holders of the rings that this node has joined."""
+        """Assign the new connections of hash buckets to nodes; the nodes that had them start draining.
+
+        Return the nodes that last served the buckets which are new to this node.
+        """
         joined = assignment.get(self._me, NONE) - self.buckets_of(self._me)
         last_holders = self.holders_of(joined)
         self._unknown = NONE
@@ -131,7 +138,7 @@ class Rings:
             self.own_drain = OwnDrain(since=now, counted_at=now, counts=self.own_drain.counts)
 
     def _with_rules_on(self, node: NodeName, now: float) -> BucketSet:
-        """Return the buckets for which a node has rules, according to the rings and its latest poll.
+        """Return the hash buckets for which a node has forwarding rules: those it serves, and those in its latest poll.
 
         A node's poll may arrive before this speaker sees the move that it is about.
         """
@@ -139,9 +146,10 @@ class Rings:
         return self.buckets_of(node) | (polled if now < until else NONE)
 
     def end_routed_shares(self, now: float) -> set[NodeName]:
-        """Take all buckets, because a BGP IP has lost its shares. Return what assign() does.
+        """Accept all new connections locally, because a BGP IP no longer uses direct server return.
 
-        Nodes that get shares again before this one must not count on it in rings that it has never been in (invariant 1).
+        Return the nodes that last served the hash buckets which are new to this node. It does not know who else drains those,
+        so nodes that resume direct server return first must not count on it to forward there (invariant 1).
         """
         unknown = ALL - self.buckets_of(self._me)
         last_holders = self.assign({self._me: ALL}, now)
@@ -160,34 +168,34 @@ class Rings:
             self.add(node, ALL, now)
 
     def expire_fresh(self) -> None:
-        """Record that any bucket may have connections here that the rules have not recorded."""
+        """Record that any hash bucket may have local connections that are missing from the nftables sets."""
         self.fresh = NONE
 
     # Draining
 
     def add(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Add a node as draining to the rings of these buckets. Another node counts as a guess until it confirms."""
+        """Record that a node may have old connections in these hash buckets. Another node starts as unconfirmed."""
         if node == self._me and buckets - self.buckets_of(node):
             self._restart_own_drain(now)
         self._change(buckets, partial(_with, node), now)
 
     def add_known(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Add another node to the rings of these buckets, as confirmed to be draining."""
+        """Record that another node is confirmed to be draining connections in these hash buckets."""
         self.add(node, buckets, now)
         if node in self.drains:
             self.drains[node].is_guess = False
 
     def remove(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Record that a node no longer drains these buckets."""
+        """Record that a node has no more old connections in these hash buckets."""
         self._change(buckets, partial(_without, node), now)
 
     def remove_guesses(self, now: float) -> None:
-        """Take out the nodes that are not known to drain."""
+        """Remove the nodes that were presumed to have old connections, but have not confirmed it."""
         for node in self.guesses:
             self.remove(node, ALL, now)
 
     def answered(self, node: NodeName, buckets: BucketSet, connections: int | None, now: float) -> None:
-        """Apply a node's answer: it is in the rings of exactly these buckets, and has this many connections."""
+        """Apply a node's report: it may have connections in exactly these hash buckets, and this many are draining."""
         self.remove(node, ALL - buckets, now)
         self.add_known(node, buckets, now)
         if drain := self.drains.get(node):
@@ -195,7 +203,7 @@ class Rings:
             drain.connections = connections
 
     def polled(self, node: NodeName, buckets: BucketSet, now: float) -> None:
-        """Record that a node has loaded its rules for these buckets."""
+        """Record that a node has loaded its forwarding rules for these hash buckets."""
         self.joining -= self.held_by(node) & buckets
         self._polled[node] = (buckets, now + ROUND_S)
 
@@ -217,7 +225,7 @@ class Rings:
     # Bookkeeping
 
     def _change(self, buckets: BucketSet, change: Callable[[Ring], Ring], now: float) -> None:
-        """Apply a change to the ring of each of these buckets."""
+        """Apply `change` to the node list of each of these hash buckets, and update which nodes are draining."""
         regrouped: dict[Ring, BucketSet] = defaultdict(BucketSet)
         for ring, of_ring in self.buckets_by_ring.items():
             changed = self._shortened(change(ring))
@@ -235,9 +243,10 @@ class Rings:
             self.own_drain = OwnDrain(since=now, counted_at=now)
 
     def _shortened(self, ring: Ring) -> Ring:
-        """Return a ring trimmed to RING_MAX nodes, or only its holder if this node is not in it.
+        """Trim a hash bucket's node list to RING_MAX nodes, or to its first node if this node is not in it.
 
-        An unconfirmed node is dropped first, or else the oldest. The last holder and this node stay.
+        An unconfirmed node is dropped first, or else the oldest. This node stays, and so do the first two: the one that gets
+        new connections, and its predecessor.
         """
         if self._me not in ring:
             return ring[:1]

@@ -1,7 +1,7 @@
 """Chooses the draining nodes that an IP's UDP packets skip.
 
-UDP has no SYN, so a new flow goes round the ring like an old one. A node that does not pass it on therefore costs all
-new flows, while passing it by costs only its own old ones. So invariant 1 is applied more strictly than for TCP.
+UDP has no SYN, so a new flow visits every draining node like an old one. A node that fails to forward it therefore breaks all
+new flows, while skipping that node breaks only its own old ones. So invariant 1 is applied more strictly than for TCP.
 """
 
 from __future__ import annotations

@@ -25,7 +25,10 @@ ELEMENTS_AT_ONCE: Final = 5000
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """The connections that this node serves. Those of its `own_clients` never pass the rules, and are left out (invariant 2)."""
+    """Reads the connections that this node serves from conntrack, and mirrors them in nftables sets.
+
+    Those from `own_clients`, the node and its Pods, never pass the rules, and are left out (invariant 2).
+    """
 
     table: NftTable
     conntrack: Conntrack
@@ -39,7 +42,7 @@ class Connections:
         return frozenset(in_use)
 
     async def seed(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> None:
-        """Copy the open connections in these buckets from conntrack into the nftables sets."""
+        """Copy the open connections in these hash buckets from conntrack into the nftables sets."""
         elements: dict[str, list[str]] = defaultdict(list)
         async for flows in self._flows_to(buckets):
             for flow in flows:
@@ -54,7 +57,7 @@ class Connections:
             await self.table.add(name, batch)
 
     async def count(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> dict[IPAddress, Counter[int]]:
-        """Return how many connections each of these buckets has: those that conntrack has and whose packets still pass.
+        """Count the live connections in each of these hash buckets: those in conntrack that have had recent packets.
 
         Those that the server has reset are removed from the sets. The rules see only the client's packets, and have missed that.
         """

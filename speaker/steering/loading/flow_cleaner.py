@@ -20,7 +20,10 @@ GRACE_S: Final = 2.0
 
 
 class FlowCleaner:
-    """The task that ends Pod redirects in conntrack. Keep `job` running; it is idle while all nodes are well."""
+    """Deletes the conntrack entries that remain after a Pod IP's redirect ends.
+
+    Keep `job` running; it is idle while all nodes are healthy.
+    """
 
     def __init__(
         self, observer: Observer, peers: PeerTable, kernel: SteeringKernel, conntrack: Conntrack, changed: Callable[[], None]
@@ -34,7 +37,10 @@ class FlowCleaner:
         self._has_inherited = False
 
     def follow(self, redirects: PodRedirects) -> None:
-        """Record the wanted redirects. Call it at every step of the Avoider."""
+        """Record the current redirects of Pod IPs, to delete their flows when they end.
+
+        Call it at every step of the Avoider.
+        """
         self._flows.follow(redirects)
         if not self._has_inherited or not self._flows.is_empty:
             self.job.wake.set()

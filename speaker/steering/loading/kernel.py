@@ -1,4 +1,4 @@
-"""Does the slow work of traffic steering in tasks of its own: runs nft and conntrack, and renews the leases."""
+"""Does the slow work of traffic steering in background tasks: runs nft and conntrack, and keeps the rules from expiring."""
 
 from __future__ import annotations
 
@@ -103,13 +103,16 @@ class SteeringKernel:
         return UNSEEN if self._reach is Reach.UNSEEN else ""
 
     def traced(self, reach: Reach) -> None:
-        """Take note of whether the packets of new flows reach nftables."""
+        """Record whether test packets have shown that new flows reach nftables, which an eBPF proxy would bypass."""
         if reach is not self._reach:
             self._reach = reach
             self._changed()
 
     def proxy_polled(self, result: Result, starting: bool) -> None:  # noqa: FBT001 - a callback
-        """Take note of a health check of the Service proxy. kube-proxy's rules keep working while it restarts."""
+        """Update whether this node has a kube-proxy, from a health check.
+
+        A short outage is ignored, because its rules keep working while it restarts.
+        """
         answers = result in {Result.SYNCED, Result.BOTH_SYNCED, Result.NOT_SYNCED, Result.STALE}
         if answers:
             self._proxy_seen_at = self._now()
@@ -129,7 +132,7 @@ class SteeringKernel:
             await asyncio.sleep(PROXY_POLL_S)
 
     async def stop(self, *, replaced: bool) -> None:
-        """Remove the tables. If another speaker will take this one's place, packets are passed on until the lease ends."""
+        """Delete the nftables tables. If a new speaker Pod will follow, the forwarding table stays until it expires."""
         tables = [self._avoiding] if replaced else [self._avoiding, self._forwarding]
         for table in tables:
             with suppress(OSError):
@@ -162,7 +165,7 @@ class SteeringKernel:
     # Avoiding endpoints
 
     async def avoid(self) -> None:
-        """Keep the table that avoids endpoints up to date until cancelled."""
+        """Keep the nftables table that redirects connections away from failed nodes up to date, until cancelled."""
         while True:
             try:
                 self.avoidance_problem = await support.avoidance_obstacle(self._avoiding, self._host.conntrack)
@@ -213,7 +216,7 @@ class SteeringKernel:
             self._deleted |= due & self._doomed
 
     async def _keep_avoiding(self) -> None:
-        """Keep the redirect rules loaded and their lease renewed.
+        """Keep the DNAT rules up to date, and renew the timeout after which they would stop matching.
 
         A failed update is tried again. The rules stay meanwhile, unless they have become wrong.
         """

@@ -1,4 +1,4 @@
-"""Carries out the forwarder's orders in the kernel, and reports the results (forwarding/orders.py).
+"""Does the nftables and conntrack work that connection forwarding requests, and reports the results (forwarding/orders.py).
 
 One job updates the rules and renews their lease. Whatever reads conntrack is a job of its own, and so delays no rules.
 
@@ -100,7 +100,7 @@ class Loader:
         return self._content or _EMPTY
 
     def carry_out(self, order: orders.Order, watched: Watched, own_addresses: Collection[IPAddress]) -> None:
-        """Store a new order and this node's addresses, and wake the jobs that it concerns."""
+        """Store the requested rules and conntrack work, and this node's addresses, and wake the jobs that must act on them."""
         self._order = order
         self._watched = watched
         self._to_purge.update(order.to_purge)
@@ -116,7 +116,7 @@ class Loader:
             self._purge_job.wake.set()
 
     async def inherit(self) -> None:
-        """Leave a previous speaker's table in effect if its lease lasts, and otherwise remove it."""
+        """Leave a previous speaker's nftables table in effect if it has not expired, and otherwise remove it."""
         if not self._table.contains("lease", [0]):
             await self._table.load(Ruleset())
             return
@@ -133,7 +133,7 @@ class Loader:
     # The rules
 
     async def _update(self) -> float | None:
-        """Renew the table's lease, load the ordered rules, and return the time of the next renewal.
+        """Renew the table's expiry timeout, load the requested rules, and return the time of the next renewal.
 
         A rejected transaction changes nothing, so the previous rules stay in effect until an attempt succeeds.
         """
@@ -167,10 +167,10 @@ class Loader:
         return bool(_share_holders(self._in_effect.policies) - _share_holders(self._order.policies))
 
     async def _load(self, ordered: Policies) -> None:
-        """Load the rules for the ordered policies.
+        """Load the nftables rules for the requested forwarding policies.
 
-        An order may take two commits. The first begins to record, and has the itineraries that are `loadable` without seeding.
-        Seeding then wakes this job again, and the second commit completes the order.
+        That may take two commits. The first starts recording new connections, and has the next hops that are safe without
+        knowing the older ones. Copying those from conntrack then wakes this job again, and the second commit loads the rest.
         """
         if ordered == self._completed and self._watched == self._in_effect.watched:
             return
@@ -217,7 +217,10 @@ class Loader:
         self._report(orders.ConnectionsFound(in_use))
 
     async def _count(self) -> None:
-        """Count the connections that drain here. While that fails, the node drains until its time is up."""
+        """Count, in conntrack, the old connections that this node still serves after their traffic moved to another node.
+
+        Draining ends when none is left or, if counting keeps failing, after a timeout.
+        """
         draining = self._order.to_count
         if not draining:
             return

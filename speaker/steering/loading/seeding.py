@@ -23,7 +23,7 @@ from speaker.steering.forwarding.itineraries import Itinerary, Policies, Policy
 
 @dataclass(slots=True)
 class _Buckets:
-    """The progress of copying one IP's connections from conntrack, by bucket."""
+    """The progress of copying one IP's connections from conntrack into nftables, by hash bucket."""
 
     by_client: bool
     inside: BucketSet
@@ -32,7 +32,7 @@ class _Buckets:
 
 
 class Seeding:
-    """Tracks which buckets' connections have been copied from conntrack into the nftables sets.
+    """Tracks, by IP and hash bucket, which connections have been copied from conntrack into the nftables sets.
 
     to_record() and loadable() say what to load. The other methods record what the loader has done.
     """
@@ -67,24 +67,27 @@ class Seeding:
         return loadable
 
     def now_recording(self, ordered: Policies) -> None:
-        """Record that the rules for to_record() are loaded."""
+        """Note that the loaded rules now add these policies' new connections to the nftables sets."""
         self._by_ip = {ip: self._under(ip, policy) for ip, policy in ordered.items() if policy.inside}
         self.recorded = self.to_record(ordered)
 
     def begin_reading(self) -> dict[IPAddress, BucketSet]:
-        """Return the buckets whose connections are to be read from conntrack."""
+        """Return the hash buckets whose connections have yet to be copied from conntrack, and mark them as in progress."""
         for buckets in self._by_ip.values():
             buckets.reading = buckets.inside - buckets.seeded
         return {ip: buckets.reading for ip, buckets in self._by_ip.items() if buckets.reading}
 
     def end_reading(self) -> None:
-        """Mark the buckets of begin_reading() as seeded: their connections are now in the nftables sets."""
+        """Mark the copy in progress as complete: its connections from conntrack are now in the nftables sets."""
         for buckets in self._by_ip.values():
             buckets.seeded |= buckets.reading
             buckets.reading = NONE
 
     def _under(self, ip: IPAddress, policy: Policy) -> _Buckets:
-        """Return the state of an IP's buckets under a new policy. A bucket whose ring this node leaves loses its state."""
+        """Return how far an IP's connections count as copied from conntrack once a new policy applies.
+
+        Progress is dropped for the hash buckets whose connections the rules no longer need to recognise.
+        """
         inside = policy.inside
         before = self._by_ip.get(ip)
         if before is None or before.by_client != policy.by_client:
@@ -93,7 +96,7 @@ class Seeding:
 
 
 def _postponed(waiting: BucketSet, ordered: Policy, previous: Policy) -> Policy:
-    """Return the ordered policy, but with the previous itineraries for the waiting buckets."""
+    """Return the requested forwarding policy, but with the previous next hops for the `waiting` hash buckets."""
     previous_itineraries = dict(previous.itineraries)
     if ordered.by_client != previous.by_client:  # The buckets of the two have nothing in common, so all wait.
         unchanged = tuple((device, previous_itineraries.get(device, ())) for device in ordered.devices)

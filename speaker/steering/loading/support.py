@@ -28,7 +28,7 @@ async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
 
 
 async def avoidance_obstacle(table: NftTable, conntrack: Conntrack) -> str:
-    """Return why endpoints cannot be avoided, or an empty string."""
+    """Return why this node cannot load the DNAT rules that bypass failed endpoints, or an empty string."""
     rules = avoid_rules.render({Frontend(_IP, "tcp", 1): ((_IP, 1),)})
     return await _obstacle(table, conntrack, rules, "the inet family, nft_ct, nft_masq, nft_nat and nft_numgen")
 

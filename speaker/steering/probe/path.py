@@ -47,7 +47,7 @@ class LinkVerdict(StrEnum):
 
 
 class SteeringPath:
-    """The state machine that probes one link and IP family.
+    """The state machine that tests whether one link carries frames with a foreign source IP of one family.
 
     Call attempt() at `due_at` and received() for each frame, and send what they return. Nodes are known by their node_id().
     Unless `probing`, it only answers, and looks for peers if the link has no address.
@@ -138,7 +138,7 @@ class SteeringPath:
         self.due_at = min(self.due_at, now)
 
     def attempt(self, me: int, peers: Sequence[int], now: float, *, expected: bool, heard_at: float = -inf) -> Frame:
-        """Start an attempt, and return its HELLO or DISCOVER frame.
+        """Start a round of the link test, and return the HELLO or DISCOVER frame that asks peers to answer.
 
         It addresses the peers that have answered, and then the next of `peers`.
 
@@ -186,7 +186,10 @@ class SteeringPath:
         return SLOW_S if self._attempts <= SLOW_ATTEMPTS else UNANSWERED_S
 
     def _peers_to_ask_again(self) -> list[int]:
-        """Return peers that have answered. After the fast attempts they leave room for another, since they may all have died."""
+        """Return the peers to address in the next attempt because they have answered before.
+
+        After the fast initial attempts, one slot stays free for another peer, since these may all have died.
+        """
         answered = list(self._probed)
         if not answered and self._last_heard is not None:
             answered = [self._last_heard.sender]
@@ -197,7 +200,7 @@ class SteeringPath:
         return Frame(destination, self.link.mac, kind, self.version, self.unnumbered, number, me, asked, self._arp_flux)
 
     def received(self, me: int, frame: Frame) -> Frame | None:
-        """Handle a peer's frame."""
+        """Learn a peer's MAC address from its test frame, advance the test, and return the reply to send, if any."""
         by_mac = self.unnumbered or frame.unnumbered
         if by_mac or frame.sender in self.macs:
             self.macs[frame.sender] = frame.source

@@ -1,4 +1,4 @@
-"""Sums up the verdicts about the links for the rules, for the other speakers and for the user. Pure."""
+"""Combines the links' forwarding test results for the nftables rules, the other speakers and the user. Pure."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ UNRESOLVED_MAX: Final = 3
 
 
 class Probes:
-    """Sends and answers the steering probes on all links.
+    """Sends and answers steering probes, which test whether each link carries frames with a client's source IP.
 
     Keep run() running, and call services_changed() and follow(). `changed` is called when there are new `results`.
 
@@ -166,7 +166,7 @@ class Probes:
             self._open(key)
 
     def _follow_sessions(self) -> None:
-        """Test a link when a BGP session there fails. The next routine test may be a minute away."""
+        """Retest a link at once when a BGP session on it fails, because the next periodic test may be a minute away."""
         before = self._failed_peers
         routed = {key: target for key, target in self._targets.items() if target.routed}
         self._failed_peers = {key: targets.failed_peers(target.link, self._world) for key, target in routed.items()}
@@ -207,7 +207,7 @@ class Probes:
         return self._ports.get(key)
 
     def _attempt(self, key: Key) -> None:
-        """Send the next attempt on a link to the peers that should be there.
+        """Send the next test frame on a link, asking some of the peers that should be there to answer.
 
         Each node begins with those that follow it by name, so that none has to answer all.
         """
@@ -251,7 +251,10 @@ class Probes:
                 self._route_failures[version] = failures_before[version] + 1
 
     def _has_lost_routers(self) -> bool:
-        """Return whether this node shares BGP IPs, but all its sessions are down. Its gateway may then be gone too."""
+        """Return whether BGP IPs use direct server return, but all this node's sessions are down.
+
+        Its gateway may then be gone too.
+        """
         health = self._world.cluster.health.get(self._world.me)
         if health is None or not self._routed_pools:
             return False

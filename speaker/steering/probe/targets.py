@@ -70,7 +70,7 @@ def targets(world: World, routed: RoutedPools) -> dict[Key, Target]:
 
 
 def _possible_neighbors(link: Link, world: World) -> set[NodeName]:
-    """Return the nodes that may be on a link. The Nodes' addresses tell only if it is their network."""
+    """Return the other nodes that may be on a link: all of them, unless it is the Node network, where their addresses tell."""
     nodes = world.cluster.nodes
     on_link = {name for name, node in nodes.items() if any(map(link.has_neighbor, node.addresses))}
     possible = on_link if world.me in on_link else set(nodes)
@@ -91,7 +91,9 @@ def failed_peers(link: Link, world: World) -> set[PeerName]:
 
 
 def unplugged_subnets(world: World, silent: Container[InterfaceName] = ()) -> set[int]:
-    """Return the subnet_id()s of the links that are dead. News about the Node's own network would arrive only when outdated.
+    """Return the hashes of the subnets on this node's dead links, to report to the other speakers.
+
+    The Node's own network is left out, because that report would arrive only after the link is back.
 
     A link with carrier is dead if it has lost a BGP session and is `silent` to steering probes. Either alone has harmless causes,
     such as a router's restart or a new speaker, and the node would lose its connections on that link.

@@ -1,4 +1,4 @@
-"""Renders the table that sends new connections to the endpoints that remain. Pure."""
+"""Renders the nftables table that DNATs new connections to healthy endpoints, ahead of kube-proxy. Pure."""
 
 from __future__ import annotations
 

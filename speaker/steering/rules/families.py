@@ -32,7 +32,7 @@ class FamilySyntax(msgspec.Struct, frozen=True):
     quoted_service_port: str
 
     def fingerprint(self, protocol: str, *, quoted: bool = False) -> str:
-        """Return the expression for the hash by which the sets know a connection."""
+        """Return the nftables expression that hashes a packet's addresses and ports into its key in the connection sets."""
         flow = self.quoted_flow if quoted else f"{self.ip} saddr . {self.ip} daddr . th sport . th dport"
         return f"jhash {flow} mod {MODULUS} seed {PROTOCOLS[protocol]}"
 

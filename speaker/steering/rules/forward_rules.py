@@ -76,7 +76,7 @@ class _Entry(msgspec.Struct, frozen=True):
 
 
 class _Group(msgspec.Struct, frozen=True):
-    """IPs that share their chains. `policy` has their options, but no itineraries."""
+    """A group of IPs that use the same nftables chains. `policy` has their options, but no next hops."""
 
     family: FamilySyntax
     device: Device
@@ -115,7 +115,7 @@ def render_beside_inherited(recorded: Policies) -> Ruleset:
 
 
 def element(flow: Flow, policy: Policy) -> tuple[str, str]:
-    """Return the set and the element that make one of this node's flows known to the rules."""
+    """Return the name of the nftables set, and the element to add, so that the rules recognise a flow as local."""
     if flow.state.startswith("SYN"):
         name = "opening"
     elif flow.state in _CLOSING:
@@ -137,7 +137,10 @@ def addresses_in(listing: str) -> frozenset[Hop]:
 
 
 def _groups(policies: Policies) -> Mapping[_Group, Mapping[tuple[Itinerary, ...], list[IPAddress]]]:
-    """Return the IPs by group, and within a group by their itineraries. Those with the same itineraries share a rule and a map."""
+    """Group the IPs by the nftables chains that they can share, and then by next hops.
+
+    Those with equal next hops share a rule and a map.
+    """
     alike: dict[tuple[int, Policy], list[IPAddress]] = defaultdict(list)
     for address, policy in policies.items():
         alike[address.version, policy].append(address)
@@ -154,7 +157,7 @@ def _idle_s(policy: Policy) -> int:
 
 
 class _TableBuilder:
-    """Collects chains. Those with the same rules are made once."""
+    """Builds the nftables forwarding table. Chains with the same rules are created only once."""
 
     def __init__(self) -> None:
         self._chains: dict[str, list[str]] = {}
@@ -223,7 +226,7 @@ class _TableBuilder:
         return self._chain(stem, rules)
 
     def forward(self, group: _Group, members: Mapping[tuple[Itinerary, ...], list[IPAddress]]) -> str:
-        """Return a verdict that passes the packets for these IPs on."""
+        """Build the chains that forward these IPs' packets to other nodes, and return the nftables verdict that enters them."""
         family = group.family
         nodes = group.policy.nodes
         self._sets["fragments"] = _SET.format(size=1 << 16, timeout=2)
@@ -242,7 +245,7 @@ class _TableBuilder:
         return self._chain("steer", rules)
 
     def _map(self, itineraries: tuple[Itinerary, ...]) -> str:
-        """Return an expression for the number of a bucket's itinerary."""
+        """Return an nftables expression that maps a packet's hash bucket to the number that identifies its next hops."""
         if itineraries[0].buckets == ALL:
             return str(_number(itineraries[0]))
         name = f"routes-{_digest(itineraries, size=8).hex()}"
@@ -250,7 +253,7 @@ class _TableBuilder:
         return f"meta priority map @{name}"
 
     def _by_bucket(self, byte: str, find: str, verdicts: Mapping[Itinerary, str]) -> list[str]:
-        """Return nftables rules that compute a packet's bucket, and dispatch to the chain of that bucket's next hops.
+        """Return nftables rules that hash a packet into a bucket by one `byte`, and go to the chain for its next hops.
 
         The hash only widens the byte to the variable's 32 bits.
         """
@@ -261,7 +264,7 @@ class _TableBuilder:
         ]
 
     def _by_protocol(self, group: _Group, itineraries: list[Itinerary], find: str, *, quoted: bool) -> list[str]:
-        """Return rules that keep the packets of open connections, and send the others down their bucket's itinerary."""
+        """Return TCP and UDP rules that accept the packets of local connections, and dispatch the others by hash bucket."""
         family = group.family
         port = family.quoted_service_port if quoted else "th dport"
         by_protocol = []
@@ -278,7 +281,10 @@ class _TableBuilder:
         return by_protocol
 
     def _by_port(self, group: _Group, itinerary: Itinerary, protocol: str, port: str) -> str:
-        """Return the verdict of an itinerary, in which some UDP ports may have their own ring. `port` reads the Service's port."""
+        """Return the nftables verdict that chooses a packet's next hop, which for UDP may depend on the destination port.
+
+        `port` is the expression that reads the Service's port.
+        """
         default = self._itinerary(group, itinerary, protocol)
         if protocol != "udp" or not itinerary.by_ports:
             return default
@@ -289,7 +295,7 @@ class _TableBuilder:
         return self._chain("by-port", [*rules, default])
 
     def _itinerary(self, group: _Group, itinerary: Itinerary, protocol: str) -> str:
-        """Return the verdict for a packet whose connection is not open here."""
+        """Return the nftables verdict that forwards or accepts a packet whose connection is not open on this node."""
         rules = []
         for rule in itinerary_rules.rules_of(itinerary, group.policy, group.family, protocol):
             verdict = "accept" if rule.to is None else self._pass(group, rule.to, rule.ttl)
@@ -384,7 +390,7 @@ def _reopen(fingerprint: str) -> str:
 
 
 class _ItineraryMap(msgspec.Struct, frozen=True):
-    """The elements of a map. They are computed only if the table lacks it."""
+    """The elements of an nftables map from hash bucket to next-hop number, computed only if the table lacks the map."""
 
     itineraries: tuple[Itinerary, ...]
 
@@ -401,7 +407,7 @@ def _bucket_keys() -> list[int]:
 
 @lru_cache(maxsize=256)
 def _number(itinerary: Itinerary) -> int:
-    """Return a number that depends only on where an itinerary leads, so that a map stays valid when others change."""
+    """Return a 32-bit ID for a set of next hops. It depends on nothing else, so a map stays valid when others change."""
     return int.from_bytes(_digest(replace(itinerary, buckets=NONE), size=4))
 
 

@@ -1,4 +1,6 @@
-"""The rules of one itinerary: where a packet goes whose connection is not open on this node.
+"""The rules that choose the next hop for a packet whose connection is not open on this node.
+
+The packet goes first to the node that gets new connections (the holder), and then round the nodes with old ones (the ring).
 
 Its TTL says how far it has come. A node first lowers it to TO_HOLDER or ROUND_THE_RING, and the hop takes one more.
 So a packet arrives with:
@@ -34,7 +36,7 @@ class Rule(NamedTuple):
 
 
 def rules_of(itinerary: Itinerary, policy: Policy, family: FamilySyntax, protocol: str) -> list[Rule]:
-    """Return the rules for TCP or UDP."""
+    """Return the rules that choose the next hop for a TCP or UDP packet whose connection is not open on this node."""
     rules = _tcp_rules(itinerary, policy, family) if protocol == "tcp" else _udp_rules(itinerary, policy, family)
     if itinerary.holder is not None:
         lowest = _lowest_ttl_to_holder(itinerary, policy.stance)
@@ -43,9 +45,9 @@ def rules_of(itinerary: Itinerary, policy: Policy, family: FamilySyntax, protoco
 
 
 def _lowest_ttl_to_holder(itinerary: Itinerary, stance: Stance) -> int:
-    """Return the lowest TTL at which a packet is still forwarded to its bucket's holder.
+    """Return the lowest TTL at which a packet is still forwarded to the node that should get new connections.
 
-    Two nodes that take each other for the holder pass a packet to and fro. The one with the higher limit keeps it.
+    Two nodes that each think the other responsible pass a packet to and fro. The one with the higher limit keeps it.
     """
     match stance:
         case Stance.ACCEPTS:
@@ -79,14 +81,17 @@ def _tcp_rules(itinerary: Itinerary, policy: Policy, family: FamilySyntax) -> li
 
 
 def _tcp_hops(ring_size: int) -> int:
-    """Return how many hops a TCP packet makes in a ring. That allows a second lap, and rings that are longer on other nodes."""
+    """Return the hop limit for a TCP packet that searches `ring_size` nodes for its connection.
+
+    It allows a second pass, and for other nodes that know of more draining nodes than this one.
+    """
     return max(RING_MAX, 2 * ring_size - 1)
 
 
 def _udp_rules(itinerary: Itinerary, policy: Policy, family: FamilySyntax) -> list[Rule]:
-    """Return the rules that forward UDP packets to the holder, and then round the ring.
+    """Return the rules that forward a UDP packet to the node that gets new flows, and then to each draining node.
 
-    Every new UDP flow goes round the ring too, so there is only one lap.
+    Every new UDP flow makes that trip too, so each node is visited only once.
     """
     rules = []
     if policy.udp or policy.has_shares:
@@ -97,9 +102,9 @@ def _udp_rules(itinerary: Itinerary, policy: Policy, family: FamilySyntax) -> li
 
 
 def _first_to_holder(itinerary: Itinerary, family: FamilySyntax) -> list[Rule]:
-    """Return the rule that forwards a packet to its bucket's holder on its first or second hop.
+    """Return the rule that forwards a newly arrived packet to the node that gets new connections; none if they stay here.
 
-    The second hop is for a sender that has not seen the latest move.
+    By its TTL, it also matches a packet that was forwarded once, by a node that has not seen the latest reassignment.
     """
     if itinerary.holder is None:
         return []
@@ -107,7 +112,7 @@ def _first_to_holder(itinerary: Itinerary, family: FamilySyntax) -> list[Rule]:
 
 
 def _round_the_ring(itinerary: Itinerary, lap: Lap, hops: int, family: FamilySyntax) -> list[Rule]:
-    """Return the rules that pass a packet to the next node of a lap, until it has made this many hops."""
+    """Return the rules that forward a packet to the next node that may have its connection, for at most this many hops."""
     rules = []
     if lap.outdated is not None:
         ttls = [ROUND_THE_RING - hops_done for hops_done in range(hops) if _is_last_due(lap, hops_done)]
@@ -123,15 +128,18 @@ def _round_the_ring(itinerary: Itinerary, lap: Lap, hops: int, family: FamilySyn
 
 
 def _too_early(lap: Lap, hops: int) -> range:
-    """Return the hop counts at which a packet that is back at the holder has skipped a node: one short of each lap.
+    """Return the hop counts at which a packet is back at its first node one hop early, having skipped a draining node.
 
-    An even earlier packet goes on as usual. It may come from a new holder that this node has not heard of.
+    An even earlier packet goes on as usual. It may come from a node that has taken over without this one knowing.
     """
     return range(lap.size - 1, hops + 1, lap.size)
 
 
 def _is_last_due(lap: Lap, hops_done: int) -> bool:
-    """Return whether a packet has visited all nodes of its ring except the one with outdated rules, which comes last."""
+    """Return whether a packet has visited all nodes that may have its connection, except the one with outdated rules.
+
+    That one comes last.
+    """
     hops_to_see_others = lap.size - 2  # Without the holder, where the lap begins, and without that node.
     if lap.outdated_is_next:  # Nodes that take it for running rely on this one to reach it, in any lap.
         return hops_done >= hops_to_see_others
