@@ -28,11 +28,11 @@ from speaker.steering.avoidance.workloads import pod_name
 SERVICE_TARGETS_MAX: Final = 500
 """The limit of a Service's ports times its endpoints. A larger one loses only a small share of its connections with one node."""
 TARGETS_MAX: Final = 5_000
-"""The same for all Services together. External IPs share the nftables table, and wait for it when a second node fails."""
+"""The limit of ports times endpoints for all Services. External IPs share the table, and wait for it if a second node fails."""
 SERVICES_PER_POD_MAX: Final = 100
-"""Each change to one of a Pod's Services reads them all."""
+"""The limit of Services that select one Pod. Each change to one of a Pod's Services reads them all."""
 WORK_PER_STEP: Final = 1_000
-"""In endpoints. Steps are short, because the failover of external IPs runs between them."""
+"""The size of a batch, in endpoints. It is small, because the failover of external IPs runs between batches."""
 _WORK_PER_ITEM: Final = 5
 
 
