@@ -103,7 +103,7 @@ class PodSelection:
         return _setting(self._services[service]) == "true"
 
     def candidates(self, slices: Iterable[EndpointSlice], scope: Scope) -> Iterator[Candidate]:
-        """Yield the node's Pods behind Services in scope."""
+        """Yield the dead node's ready Pods that fast failover covers, each with any reason to leave it ready."""
         selected_by: dict[tuple[str, str, str], set[ObjectKey]] = defaultdict(set)
         surviving: set[ObjectKey] = set()
         for endpoint_slice in slices:

@@ -1,1 +1,1 @@
-"""Gathers the facts that decide whether this node answers for an IP that it has won."""
+"""The checks between winning an IP's election and announcing it: IP conflicts, split brain, kube-proxy and forwarding rules."""

@@ -55,7 +55,7 @@ class AdvertiserLookup:
         return self._answers.get(key, ())
 
     def forget(self, key: ServiceKey) -> None:
-        """Drop the request and its answer, which would be stale at the next handover."""
+        """Drop a Service's queued lookup and its result, which would be stale when its route next moves to another node."""
         self._asked.pop(key, None)
         self._answers.pop(key, None)
 

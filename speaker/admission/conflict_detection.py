@@ -70,14 +70,17 @@ class ConflictDetector:
         annotate({ip_conflicts.TAKEN_ADDRESSES: None})
 
     def sync(self, world: World) -> None:
-        """Apply a new snapshot."""
+        """Update which IPs need conflict detection from the current pools and Services, and start or cancel probes."""
         self._never_announced.cache_clear()
         self._first_sync_at = min(self._first_sync_at, self._loop.time())
         self.state.sync(world.cluster.config, world.services)
         self._sync_probes()
 
     def follow(self, address: IPAddress, services: Iterable[ServiceKey], winner: NodeName | None, *, answering: bool) -> None:
-        """Update an IP's conflict detection with the result of its election."""
+        """Update whether an IP needs a conflict probe, from its election result.
+
+        It needs none if conflicts cannot be published.
+        """
         if not self.state.covers(address):
             return
         now = self._loop.time()
@@ -91,7 +94,7 @@ class ConflictDetector:
         self._sync_probes()
 
     def probe(self, address: IPAddress, interfaces: frozenset[InterfaceName]) -> None:
-        """Probe an IP, unless that is under way."""
+        """Start ARP or NDP probes for a foreign host that uses an IP, unless they are under way."""
         self.state.set_probe(address, interfaces)
         self._sync_probes()
 

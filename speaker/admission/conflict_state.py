@@ -67,7 +67,7 @@ class ConflictState:
         return any(address in pool for pool in self._pools.values())
 
     def result(self, address: IPAddress) -> ProbeState | bytes:
-        """Return the MAC address of the foreign host that has an IP, or else whether it is cleared or needs a probe."""
+        """Return the MAC address of the foreign host that uses an IP; else FREE if it may be announced, or PENDING a probe."""
         if address not in self._addresses or self._addresses[address].cleared:
             return ProbeState.FREE
         return self.taken[address].mac if address in self.taken else ProbeState.PENDING
@@ -99,9 +99,11 @@ class ConflictState:
                         self._addresses.setdefault(address, _CheckedAddress()).announced_at = -math.inf
 
     def follow(self, address: IPAddress, winner: NodeName | None, now: float, *, answering: bool, unused: bool) -> None:
-        """Record the election result for an IP in a pool with conflict detection.
+        """Update whether an IP needs a conflict probe before this node announces it, given the winner of its election.
 
-        `unused` says that no node has announced it, whatever this speaker assumed.
+        It needs none once another node has won it. `answering` says that this node already announces it. `unused` says that its
+        Services' conditions show no announcement yet, which overrides the assumption that an IP found at start-up or won by
+        another node is in use.
         """
         if address not in self._addresses:
             reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S

@@ -1,4 +1,7 @@
-"""The elections of all Services on one IP, indexed so that a verdict costs the same however many there are. Pure."""
+"""The election results of all Services on one IP, indexed so that checking the IP costs the same however many there are.
+
+Pure.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +53,9 @@ class Elections:
             self._index.remove(before)
 
     def examples(self) -> list[Decision]:
-        """Return a few representative elections: the first, one with endpoints, one with a winner and one that is won here.
+        """Return a few representative election results: the first, one with endpoints, one with a winner, and one won here.
 
-        admit() gives the same verdict for these as for all.
+        They suffice to decide whether this node may announce the IP.
         """
         tables = [self._by_service]
         if self._index is not None:

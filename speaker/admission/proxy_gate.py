@@ -82,7 +82,7 @@ class ProxyGate:
         return self._deadlines.get(service.key, {}).get(ip, self._now() + READY_WAIT_S)
 
     def ask(self, service: Service) -> bool:
-        """Return whether kube-proxy is known to serve all IPs of a Service here; if not, find out."""
+        """Return whether the local kube-proxy is known to serve all IPs of a Service; if not, start polling it."""
         waiting = {ip: deadline for ip in service.addresses if (deadline := self.deadline(service, ip))}
         for ip, deadline in waiting.items():
             if ip not in self._deadlines.get(service.key, ()):
@@ -159,7 +159,7 @@ class ProxyGate:
             self._to_ask.pop((key, ip), None)
 
     async def run(self) -> None:
-        """Ask kube-proxy until cancelled."""
+        """Poll kube-proxy's healthCheckNodePort for each Service that waits for its rules, until cancelled."""
         while await self._wake.wait():
             asked = list(islice(self._to_ask.items(), AT_ONCE))
             done = await asyncio.gather(*(self._poll(service, ip) for (_, ip), service in asked))

@@ -1,4 +1,7 @@
-"""Runs admit_route() of decide/admission.py for this node, and starts the checks that its verdicts wait for."""
+"""Delays the advertisement and withdrawal of this node's BGP routes, and runs the checks that they wait for.
+
+admit_route() in decide/admission.py has the rules.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ RULES_POLL_S: Final = 0.1
 def _others_may_steer(world: World) -> bool:
     """Return whether any node may be running traffic steering.
 
-    Where no node steers, as with a proxy that has no health port, there are no shares whose rules could be awaited.
+    Where none does, as with a proxy that has no health port, direct server return is off, so no route waits for its rules.
     """
     if world.join_wait:
         return True
@@ -53,7 +56,10 @@ class RouteAdmission:
     def admit(
         self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World
     ) -> BgpDecision:
-        """Return the decision to put into effect, given the `current` ones of all Services."""
+        """Return what to advertise for a Service now: `wanted`, unless its advertisement or withdrawal must wait.
+
+        `current` has the decisions in effect for all Services.
+        """
         before = current.get(service.key)
         after = self._admit(service, wanted, current, world)
         advertised = self._advertised(world)

@@ -1,4 +1,7 @@
-"""Runs decide/admission.py for this node: keeps the state of each IP, and starts the checks that a verdict waits for."""
+"""Checks whether this node may announce the layer 2 IPs that it wins, and starts the probes that this depends on.
+
+It keeps the state of each IP; decide/admission.py has the rules.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class SteeringRules(Protocol):
     """The forwarding rules that an announcement may have to wait for; see steering/runner.py."""
 
     def held_until(self, address: IPAddress) -> float:
-        """Return until when to wait for the rules of an IP; 0 once they are loaded."""
+        """Return until when an IP's announcement waits for its forwarding rules; 0 once they are loaded."""
 
     def is_starting(self) -> bool:
         """Return whether this node has no forwarding rules yet, but should have them soon."""
@@ -73,7 +76,7 @@ class Admission:
         self._timer.no_later_than(at)
 
     def sync(self, world: World, speakers: Speakers) -> set[ServiceKey]:
-        """Take note of a new snapshot; return the Services to decide again."""
+        """Store a new cluster snapshot, and return the Services whose announcement must be reevaluated."""
         now = self._now()
         if world.isolation or self._world.isolation:
             self.outage_grace_until = now + OUTAGE_GRACE_S
@@ -102,11 +105,14 @@ class Admission:
         return apply_verdicts(election, {ip: self._check(ip) for ip in election.addresses}, before)
 
     def is_delayed(self, ip: IPAddress) -> bool:
-        """Return whether frames about an owned IP must be queued. It is called for every frame, so the cheap test comes first."""
+        """Return whether ARP and NDP frames for one of this node's IPs must be queued until its forwarding rules are loaded.
+
+        It is called for every frame, so the cheap test comes first.
+        """
         return bool(self._wait_for_rules_until(ip)) and ip in self._elections and self._verdict(ip).answer is not Answer.YES
 
     def explain(self, decision: Decision) -> Decision:
-        """Return a decision for /status, with the reason why its frames are queued, if they are."""
+        """Return a decision for /status, with the reason why its ARP and NDP frames are held back, if they are."""
         delay = next((self._verdict(ip) for ip in decision.addresses if decision.announces(ip) and self.is_delayed(ip)), None)
         return decision if delay is None else replace(decision, reason=delay.reason, detail=delay.detail)
 
@@ -118,7 +124,7 @@ class Admission:
         return 0.0 if self._steering is None else self._steering.held_until(ip)
 
     def _postpone_move(self, election: Decision) -> Decision:
-        """Return the election to follow, which is the previous one while the new winner has no speaker."""
+        """Return the election result to act on: the previous one while the new winner has no running speaker."""
         if election.winner is None or election.addresses[0] not in self._elections:
             return election
         ip = election.addresses[0]
@@ -186,7 +192,7 @@ class Admission:
         return admit(ip, self._elections[ip].examples(), self._world, facts, self._now())
 
     def _check(self, ip: IPAddress) -> Verdict:
-        """Return the verdict on an IP, and run just the checks that it depends on."""
+        """Return whether this node may announce an IP, and start just the probes and polls that the answer waits for."""
         verdict = self._verdict(ip)
         interfaces = frozenset() if verdict.answer is Answer.NO else self._elections[ip].interfaces()
         self._split_brain.keep_probing(ip, interfaces)

@@ -55,7 +55,10 @@ class SplitBrainGuard:
         return self.unreached != before
 
     def result(self, address: IPAddress, *, answering: bool) -> ProbeState | bytes:
-        """Return the probe result for an IP. Until it has one, a node keeps its IPs, unless it has lost its own address."""
+        """Return the MAC address of another host that answers for an IP, or else FREE or PENDING.
+
+        Until the first probe result, a node keeps its IPs, unless it has lost its own address.
+        """
         if not self.unreached:
             return ProbeState.FREE
         if address in self._results:

@@ -1,4 +1,4 @@
-"""Decides by majority vote that a node's host is dead, and which speaker marks its Pods. A pure state machine.
+"""Decides by majority vote that a node's host is dead, and which speaker sets its Pods not ready. A pure state machine.
 
 Every speaker that has lost a member sends what it knows about the host (gossip/hosts/) as a vote to the coordinators, which are
 the first live members by name. A coordinator acts when more than half of all speakers find the host silent, itself included, and
@@ -74,7 +74,9 @@ class _Incident(msgspec.Struct):
 
 
 class Quorum:
-    """One speaker's part in the vote. Call tick() after every input, after every tick of `hosts`, and at wake_at().
+    """One speaker's part in the majority vote on dead hosts.
+
+    Call tick() after every input, after every tick of `hosts`, and at wake_at().
 
     `speaker_nodes` returns the nodes with a speaker Pod according to the API server, or None while that is unknown. They all count
     towards the size of the cluster, so one side of a long partition never becomes a majority. `patient` returns whether a pause must
@@ -123,7 +125,10 @@ class Quorum:
         self._votes.pop(node, None)
 
     def marked(self, now: float, *, complete: bool, deferred: bool = False) -> None:
-        """Handle the result of a Mark. An incomplete one is retried with backoff while the majority holds."""
+        """Record the result of an attempt to set a dead node's Pods not ready.
+
+        An incomplete one is retried with backoff while the majority holds.
+        """
         incident = self._marking
         self._marking = None
         assert incident is not None
@@ -137,7 +142,7 @@ class Quorum:
             incident.failures += 1
 
     def tick(self, now: float) -> list[Effect]:
-        """Open and close the incidents of lost nodes, and return the votes to send and the marking to start."""
+        """Start and end the voting on unreachable nodes, and return the votes to send and whose Pods to set not ready."""
         watches = self._watches(now)
         ended = [node for node, incident in self._incidents.items() if watches.get(node) is not incident.watch]
         for node in ended:
@@ -165,7 +170,7 @@ class Quorum:
         return frozenset(node for node in watches if self._peers[node].host is not Host.ANSWERS)
 
     def majority(self, node: NodeName, now: float) -> int:
-        """Return how many speakers find the node's host dead, or 0 if that does not allow marking its Pods now."""
+        """Return how many speakers find the node's host dead, or 0 if that does not allow setting its Pods not ready now."""
         incident = self._current_incident(node)
         if incident is None:
             return 0
@@ -196,11 +201,11 @@ class Quorum:
         return silent_votes if 2 * silent_votes > speakers else 0
 
     def coordinates(self) -> bool:
-        """Return whether this speaker is one of those that mark Pods."""
+        """Return whether this speaker is among the first few by name, which collect votes and set Pods not ready."""
         return self._me in self._coordinators()
 
     def _current_incident(self, node: NodeName) -> _Incident | None:
-        """Return a node's incident, unless its watch has ended since the last tick()."""
+        """Return the state of the vote on an unreachable node; None without one, or if probing of its host has since ended."""
         incident = self._incidents.get(node)
         if incident is None or incident.watch is not self._hosts.watches.get(node):
             return None
@@ -221,7 +226,7 @@ class Quorum:
         return [vote.host for vote in fresh_votes if vote.voter in self._peers.members]
 
     def _watches(self, now: float) -> dict[NodeName, Watch]:
-        """Return the watches, without those of hosts lost so long ago that Kubernetes has noticed."""
+        """Return the probe state of each missing node's host, except those lost so long ago that Kubernetes has noticed."""
         return {node: watch for node, watch in self._hosts.watches.items() if now < self._peers[node].gone_at + LINGER_S}
 
     def _coordinators(self) -> list[NodeName]:
@@ -254,9 +259,10 @@ class Quorum:
         return [self._send(self._coordinators(), vote)]
 
     def _is_due(self, vote: Vote, incident: _Incident, now: float) -> bool:
-        """Return whether to send this vote now.
+        """Return whether to send this vote on a missing host now.
 
-        A speaker votes after each probe of its own. A second-hand finding is sent if it is, or was, a reason to mark Pods.
+        A speaker votes after each probe of its own. Another speaker's probe result is sent if it says, or said, that the host
+        is silent.
         """
         watch = incident.watch
         finding_is_stale = now - watch.checked_at > self._hosts.fresh_s
@@ -271,14 +277,14 @@ class Quorum:
         return is_news or probed_again or (silent and told_again)
 
     def _others_at_work(self, node: NodeName, now: float) -> bool:
-        """Return whether another coordinator has just said that it marks the node's Pods, or has finished."""
+        """Return whether another speaker has just said that it is setting the node's Pods not ready, or has finished."""
         votes = self._votes.get(node, {})
         coordinator_votes = [votes[name] for name in self._coordinators() if name in votes]
         fresh_votes = [vote for vote, received_at in coordinator_votes if now - received_at <= FRESH_S]
         return any(vote.marking or vote.handled for vote in fresh_votes)
 
     def _mark(self, node: NodeName, incident: _Incident, now: float) -> list[Effect]:
-        """Start marking the node's Pods if a majority allows it and it is this speaker's turn."""
+        """Start setting the node's Pods not ready, if a majority finds it dead and it is this speaker's turn."""
         silent_for_s = incident.watch.probed_at - self._peers[node].silent_at
         may_be_paused = silent_for_s <= promises.PAUSE_S
         waits_out_pause = may_be_paused and (incident.deferred or self._patient())

@@ -22,7 +22,7 @@ TIMEOUT_S: Final = 0.5
 
 
 async def routed_services(client: KubeClient) -> set[ObjectKey]:
-    """Return the backends of all routes that can be read in time."""
+    """Return the backend Services of all Ingresses and HTTPRoutes that can be listed within the timeout."""
     services: set[ObjectKey] = set()
 
     async def read(resource: Resource[RawObject]) -> None:

@@ -91,7 +91,7 @@ class FastFailover:
                 self._joined.set()
 
     async def run(self) -> None:
-        """Carry out the quorum's effects until cancelled."""
+        """Send votes on dead nodes, and set their Pods not ready when a majority agrees, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._check_permission(), name="check fast failover RBAC")
             group.create_task(self._check_probes(), name="check host probes")
@@ -113,7 +113,7 @@ class FastFailover:
         return nodes if self._speaker_pods.synced else None
 
     def report(self) -> SelfCheck:
-        """Return what would keep this speaker from acting, for /status."""
+        """Return, for /status, whether this speaker may patch Pod statuses, and which live hosts ignore its probes."""
         controls = {control.name for control in self._hosts.watch.controls()}
         unanswered = None if self._unanswered is None else sorted(self._unanswered & controls)
         return SelfCheck(self._permitted, unanswered)

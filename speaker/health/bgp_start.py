@@ -19,7 +19,7 @@ class BgpStart:
         self._established: set[str] = set()
 
     def update(self, peers: Iterable[Peer], bgp_sessions: Mapping[str, bool], predecessor: HealthReport | None) -> None:
-        """End the period once a session that is down no longer means that its router retains the predecessor's routes.
+        """End the BGP start-up period once a session that is down no longer implies routes retained by graceful restart.
 
         Sessions open one by one, those with BFD seconds after the others. A session that ends takes its routes with it.
         """

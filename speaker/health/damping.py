@@ -140,7 +140,10 @@ class CommonFaults:
         self._ends_at: dict[Fault, float] = {}
 
     def apply(self, health: Health, now: float) -> Health:
-        """Return `health`, in which a common fault lasts until all have recovered, or for COMMON_RECOVERY_S after the first."""
+        """Return `health`, with a fault that all nodes had added back to those that recovered first.
+
+        That lasts until all have recovered, or for COMMON_RECOVERY_S after the first.
+        """
         counts = Counter(fault for node_health in health.values() for fault in node_health.faults)
         for fault, count in counts.items():
             is_common = len(health) > 1 and count == len(health)

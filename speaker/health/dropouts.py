@@ -1,4 +1,4 @@
-"""Tells whether this node has dropped out, or the others have. Pure.
+"""Tells whether a loss of contact with other speakers was this node's own outage, a "dropout", or theirs. Pure.
 
 In a partition, each side declares the other dead. So that alone is a dropout only for a node that has missed nobody, because it
 was frozen. Any other node also needs evidence against its own link: lost carrier, or a silent router while it is in the minority.
@@ -19,7 +19,10 @@ MISSED_S: Final = 30.0
 
 
 class Dropouts:
-    """The evidence of this node's dropouts. Call update() after a change of the members or the link."""
+    """Collects evidence that a loss of contact was this node's own outage.
+
+    Call update() after a change of the members or the link.
+    """
 
     def __init__(self, peers: PeerTable) -> None:
         self.is_away = False
@@ -36,7 +39,7 @@ class Dropouts:
         self._missed_at[node] = now
 
     def update(self, now: float, *, has_carrier: bool, router_is_silent: bool, hears_nobody: bool) -> None:
-        """Record the carrier of memberlist's link, and the state of the routers."""
+        """Reevaluate whether this node's own link has cut it off, from carrier, router replies and the missing members."""
         self._missed_at = {node: at for node, at in self._missed_at.items() if now < at + MISSED_S}
         states = [self._peers[node].speaker for node in self._missed_at]
         dead_count = states.count(SpeakerState.DEAD)

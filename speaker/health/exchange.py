@@ -41,7 +41,7 @@ class HealthExchange:
 
     @property
     def speakers(self) -> Speakers:
-        """The current snapshot; the same object as before if nothing has changed."""
+        """The current memberlist members with their health; the same object as before if nothing has changed."""
         plain = self.membership.speakers
         if plain is not self._derived_from:
             now = asyncio.get_running_loop().time()

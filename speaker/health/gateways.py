@@ -42,7 +42,7 @@ class GatewayFaults:
         self._worse_since: dict[Fault, float] = {}
 
     def update(self, states: States, others: Collection[Mapping[int, bool]], now: float) -> None:
-        """Compare this node's states with what the others have published."""
+        """Update `failing`: the gateways that do not answer this node, although other nodes report better results."""
 
         def is_worse(fault: Fault) -> bool:
             gateway_id = _id(fault)

@@ -62,7 +62,7 @@ def unlocated_loss(share: float, targets: Sequence[str]) -> Impairment:
 
 
 def of_starvation(starved: Starved) -> Impairment:
-    """Describe a lack of CPU."""
+    """Return the description and remedy for a speaker that is starved of CPU."""
     return Impairment(
         f"its speaker keeps waiting for CPU, for up to {starved.longest_s:.2f} s, which delays ARP replies and failover",
         "Remove the speaker's CPU limit, raise its CPU request, or reduce the load on the node or its hypervisor.",

@@ -122,7 +122,10 @@ class ProxyCheck:
         self._stuck_polls = 0
 
     def polled(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
-        """Record a result. `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one."""
+        """Update kube-proxy's state from a /healthz result.
+
+        `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one.
+        """
         if result is Result.BOTH_SYNCED:
             result = Result.SYNCED
         synced = result is Result.SYNCED

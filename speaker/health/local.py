@@ -67,7 +67,10 @@ def macs(world: World, probed: Iterable[InterfaceAddress], own: Mapping[Interfac
 
 
 class LocalChecks:
-    """Remembers the subnets of dead interfaces, from which the kernel or a network manager removes the addresses."""
+    """Checks this node's interfaces and its Node object for faults.
+
+    It remembers the subnets of dead interfaces, from which the kernel or a network manager removes the addresses.
+    """
 
     def __init__(self) -> None:
         self._subnets: Mapping[InterfaceName, frozenset[Network]] = {}

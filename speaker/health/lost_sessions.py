@@ -1,4 +1,4 @@
-"""Decides whether the replacement of a speaker has cost a BGP session, so that the rollout must stop. No I/O.
+"""Decides whether a new speaker Pod lacks a BGP session that it should have, so that the rollout must stop. No I/O.
 
 A missing session alone proves nothing: the router may never have accepted this node. It is lost in two cases:
 
@@ -37,14 +37,14 @@ class Missing(NamedTuple):
 
 
 class OtherSession(NamedTuple):
-    """A session of another speaker."""
+    """The state of another speaker's BGP session."""
 
     peer: PeerName
     up: bool
 
 
 class SessionHistory:
-    """Carries the knowledge of sessions from this node's previous speaker to its next.
+    """Passes the list of working BGP sessions from one speaker Pod to the next, whose readiness waits for them.
 
     `last_report` returns the previous speaker's report, if a stand-in has passed it on. `revision` returns that of this speaker's Pod.
     """
@@ -65,7 +65,7 @@ class SessionHistory:
         return report
 
     def became_ready(self) -> None:
-        """Stop waiting for the sessions of earlier speakers."""
+        """Stop waiting for the BGP sessions that earlier speakers on this node had, because this Pod is now Ready."""
         self._is_ready = True
 
     def record(self, established: Mapping[str, bool]) -> SessionRecord | None:
@@ -113,7 +113,10 @@ def missing_sessions(
     problems: Iterable[Problem],
     predecessor: HealthReport | None,
 ) -> list[Missing]:
-    """Return the sessions that may be lost. `down` has the cause for each of this node's `valid_peers` without a session."""
+    """Return the BGP sessions that are down although the previous speaker had them, or for a cause that affects every node.
+
+    `down` has the cause for each of this node's `valid_peers` without a session.
+    """
     errors: dict[PeerName, Problem] = {}
     for problem in problems:
         if problem.object.kind == "BGPPeer" and problem.severity is Severity.ERROR:

@@ -39,7 +39,10 @@ class ProbePassed(msgspec.Struct, frozen=True, tag="probe-passed/v1"):
 
 
 class LinkQuery(msgspec.Struct, frozen=True, tag="link-query/v1"):
-    """Asks for a LinkReport about the last `window_s`. If the sender `loses_pings`, the recipient counts its own losses too."""
+    """A request for a node's packet loss to its routers in the last `window_s`, and for how long it has had carrier.
+
+    If the sender `loses_pings` in memberlist, the recipient starts measuring its own loss too.
+    """
 
     window_s: float
     loses_pings: bool
@@ -75,7 +78,7 @@ class StandInRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
 
 
 class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
-    """The negative reply to a StandInRequest."""
+    """A peer's refusal to answer ARP and NDP for a node whose speaker restarts."""
 
 
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed

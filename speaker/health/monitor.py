@@ -94,7 +94,7 @@ class HealthMonitor:
         exchange.update(bgp=usable, peers_down=tuple(down[:PEERS_DOWN_MAX]), bgp_starting=starting, sessions=record)
 
     def _predecessor(self) -> HealthReport | None:
-        """Return the last report of this node's previous speaker, if a stand-in has passed it on."""
+        """Return the last health report of this node's previous speaker, if a peer has relayed it during the restart."""
         return None if self._exchange is None else self._exchange.predecessor
 
     def has_proxy(self) -> bool:
@@ -102,7 +102,7 @@ class HealthMonitor:
         return self._checks is not None and self._checks.has_proxy
 
     def publish_steers(self, steers: Steers, evidence: Evidence) -> None:
-        """Tell the other speakers what traffic steering can do here."""
+        """Publish in the health report whether this node's forwarding rules are ready, and the results of its link tests."""
         if self._exchange is not None:
             self._exchange.update(steers=steers, evidence=evidence)
 
@@ -116,7 +116,7 @@ class HealthMonitor:
         return ProbesStatus() if self._checks is None else self._checks.probe_status()
 
     def impairment_status(self) -> Mapping[str, ImpairmentStatus]:
-        """Return this node's impairments for /status."""
+        """Return this node's link flapping, packet loss and CPU starvation, if any, for /status."""
         return {
             kind.value: ImpairmentStatus(detail=impairment.detail, remedy=impairment.remedy, ranks_last=impairment.ranks_last)
             for kind, impairment in self._impairments.items()

@@ -86,7 +86,7 @@ class OwnLink:
         self._watch_until = now + WATCH_S
 
     def loses_pings(self, until: float) -> None:
-        """Take note that memberlist loses pings."""
+        """Measure packet loss to the routers until this time, because memberlist is losing pings."""
         self._loses_pings_until = until
 
     @property
@@ -186,6 +186,6 @@ class OwnLink:
         return tallies
 
     def wake_at(self, now: float) -> float | None:
-        """Return when a verdict may change, or a query is due."""
+        """Return when flapping and packet loss must be reevaluated, or other nodes queried for their link statistics."""
         times = [self._flaps.wake_at, self._carrier_outage_at, self._counts_until, self._query_at(now)]
         return min((at for at in times if at is not None and now < at < math.inf), default=None)

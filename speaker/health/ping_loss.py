@@ -21,7 +21,7 @@ _REPORTED_FROM: Final = 2 * TOLERATED
 
 
 class PingLoss:
-    """The latest lost pings."""
+    """Tracks memberlist's recent lost pings, to tell lasting packet loss from a single miss."""
 
     def __init__(self) -> None:
         self.ends_at = -math.inf
@@ -46,7 +46,7 @@ class PingLoss:
         self._losses.clear()
 
     def share_to_report(self, now: float) -> float | None:
-        """Return the share of lost pings, if it is large and has lasted."""
+        """Return the fraction of memberlist's pings that were lost, if it is high and has lasted; otherwise None."""
         has_lasted = self._first_at + _REPORT_AFTER_S <= now < self.ends_at
         if not has_lasted or len(self._losses) < _LOSSES_TO_REPORT:
             return None

@@ -49,7 +49,10 @@ class PreemptTimer:
         self.ends_at = ends_at
 
     def on_dropout(self, now: float) -> None:
-        """Record a sign that this node has dropped out. One outage has several."""
+        """Record a sign that this node was cut off or frozen. A repeated outage starts or doubles the preempt delay.
+
+        Signs in quick succession count as one outage.
+        """
         is_new_outage = self._dropout_ends_at == math.inf
         self._dropout_ends_at = now + RETURN_S
         if not is_new_outage:

@@ -24,7 +24,7 @@ _AWAY_POLL_S: Final = 1.0
 
 
 class PreemptRunner:
-    """Feeds the PreemptTimer with the node's boot and dropouts. Call update() with each snapshot."""
+    """Runs the delay before this node takes IPs back after a boot or repeated outages. Call update() with each snapshot."""
 
     def __init__(self, exchange: HealthExchange, link: Reliability, delay_s: float, *, has_just_booted: bool) -> None:
         self._exchange = exchange
@@ -95,7 +95,7 @@ class PreemptRunner:
         return not speakers.join_wait and not waits_for_proxy
 
     def _resume_predecessor(self, now: float) -> None:
-        """Take over the delay in the last report of a replaced speaker, once its stand-in has passed that on."""
+        """Continue the previous speaker's preempt delay, once a peer has relayed that speaker's last health report."""
         last_report = self._exchange.predecessor
         if self._knows_predecessor or last_report is None or last_report.stopping is Stopping.MAY_SHUT_DOWN:
             return

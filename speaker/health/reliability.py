@@ -1,4 +1,4 @@
-"""Collects this node's impairments, and exchanges link statistics with other speakers for own_link.py."""
+"""Detects link flapping, packet loss and CPU starvation on this node, and exchanges link statistics with other speakers."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class Reliability:
 
     @property
     def router_is_silent(self) -> bool:
-        """Whether the witnesses are being asked, and none answers."""
+        """Whether this node is probing its routers by ARP or NDP, and none answers."""
         return self._own_link.log.is_silent
 
     def follow(self, world: World, own: Mapping[InterfaceAddress, Link]) -> None:

@@ -68,7 +68,9 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
-    """What a speaker publishes. `stands_in_for` is a restarting node, with its last report.
+    """The node health that a speaker publishes in its memberlist metadata.
+
+    `stands_in_for` is a restarting node for which it answers ARP and NDP, with that node's last report.
 
     A change to the ranking needs new `rules`, or a new tag, with which mixed versions ignore health. Older releases skip
     fields that are appended.
@@ -111,12 +113,15 @@ def pack(address: InterfaceAddress) -> bytes:
 
 @lru_cache(maxsize=1 << 13)
 def unpack(packed: bytes) -> InterfaceAddress:
-    """Undo pack(); ValueError for other bytes."""
+    """Decode an address followed by its prefix length; raise ValueError for other bytes."""
     return ip_interface((packed[:-1], int.from_bytes(packed[-1:])))
 
 
 def encode(report: HealthReport) -> bytes:
-    """Return the metadata. If it is too long, optional fields are dropped, and then the worst fault stands for the node."""
+    """Encode a health report as memberlist metadata.
+
+    If it is too long, optional fields are dropped, and finally all faults are replaced by the worst, for the whole node.
+    """
     encodings = map(msgspec.msgpack.encode, _shortened(report))
     return next(data for data in encodings if len(data) <= SIZE_MAX)
 
@@ -148,7 +153,10 @@ def decode(meta: bytes) -> HealthReport | None:
 
 
 def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, HealthReport | None]) -> Health:
-    """Return the health of the members and of the nodes they stand in for; IGNORED unless every member has a report."""
+    """Return the health of the members, and of restarting nodes whose last report they relay.
+
+    Return IGNORED unless every member has a report.
+    """
     live: dict[NodeName, HealthReport] = {}
     for node in sorted(members):
         report = reports.get(node)

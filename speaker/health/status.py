@@ -83,7 +83,7 @@ def read(status: Mapping[str, Any]) -> Health:
 
 
 def read_section(section: Mapping[str, NodeHealthStatus]) -> Health:
-    """Return the health that write() was given; IGNORED if it has a check or state that this release does not know."""
+    """Parse the health section of /status; IGNORED if it has a check or state that this release does not know."""
     try:
         return {NodeName(node): _read_node(written) for node, written in section.items()}
     except (KeyError, ValueError):
@@ -109,7 +109,7 @@ def _read_delay(written: PreemptDelayStatus | None) -> PreemptDelay | None:
 
 
 def _read_restart(stand_in: str | None) -> Restart:
-    """Rebuild a Restart from the name of the stand-in, which is all that /status has of it."""
+    """Rebuild a node's restart state from the name of the peer that answers ARP for it, which is all that /status has."""
     return NO_RESTART if stand_in is None else Restart(Stopping.REPLACED, NodeName(stand_in))
 
 

@@ -31,7 +31,7 @@ class Tally(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def share(self) -> float:
-        """The share that was lost."""
+        """The fraction of the requests that got no answer."""
         return self.lost / (self.answered + self.lost) if self.lost else 0.0
 
 
@@ -45,7 +45,7 @@ class Loss(msgspec.Struct, frozen=True):
 
 
 def total(tallies: Iterable[Tally]) -> Tally:
-    """Add tallies up."""
+    """Return the sums of the answered and the lost requests."""
     answered = 0
     lost = 0
     for tally in tallies:
@@ -66,7 +66,10 @@ def is_clearly_worse(own: Tally, others: Iterable[Tally]) -> bool:
 
 
 def compare(own: Tally, others: Mapping[NodeName, Tally]) -> Loss | None:
-    """Return which nodes share this one's loss; None until it is clear whether a majority is well."""
+    """Split the other nodes into those that lose packets like this one and those that do not.
+
+    Return None until this node's loss is significant, and it is clear whether a majority is healthy.
+    """
     if not is_clearly_worse(own, others.values()):
         return None
     lossy = [node for node, other in others.items() if _WORSE_FACTOR * other.share > own.share]
@@ -80,13 +83,13 @@ def compare(own: Tally, others: Mapping[NodeName, Tally]) -> Loss | None:
 
 
 def _difference(own: Tally, other: Tally) -> float:
-    """Return the evidence that two tallies differ by more than chance."""
+    """Return the log-likelihood ratio that two loss rates differ by more than chance."""
     common_share = total((own, other)).share
     return _log_likelihood_ratio(own, common_share) + _log_likelihood_ratio(other, common_share)
 
 
 def _log_likelihood_ratio(tally: Tally, expected_share: float) -> float:
-    """Return how much better a tally's own share explains it than the expected one does."""
+    """Return the log-likelihood ratio of the observed loss rate against the expected one."""
     ratio = 0.0
     if tally.lost:
         ratio += tally.lost * math.log(tally.share / expected_share)

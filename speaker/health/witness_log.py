@@ -62,7 +62,7 @@ class WitnessLog:
                 return
 
     def interrupt(self) -> None:
-        """Record that the requests stop. The time until the next one proves nothing."""
+        """Reset outage detection because probing of the routers pauses, so that the gap does not count as silence."""
         self.is_silent = False
         self._first_miss_at = math.inf
         self._answering.clear()

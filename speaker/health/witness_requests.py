@@ -1,4 +1,7 @@
-"""Sends ARP requests or Neighbor Solicitations to the witnesses, at the pace that own_link.py sets. Only then is a socket open."""
+"""Tests this node's link with ARP or NDP requests to its routers, at the rate that own_link.py sets.
+
+A socket is open only during a test.
+"""
 
 from __future__ import annotations
 

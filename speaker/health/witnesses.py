@@ -1,4 +1,4 @@
-"""Chooses the witnesses of this node's link: the routers on the networks through which clients reach it. Pure."""
+"""Chooses the "witnesses": the routers on the clients' networks that this node probes to test its own link. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Each gets up to five requests a second, and ARP inspection commonly shuts a port
 
 
 class Witness(NamedTuple):
-    """A router, and the interface and own address from which it is asked."""
+    """A router to probe by ARP or NDP, with the interface and source address to use."""
 
     address: IPAddress
     link: Link

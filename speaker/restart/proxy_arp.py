@@ -1,6 +1,7 @@
 """Answers ARP and NDP for another node's IPs with that node's MAC addresses, while its speaker restarts.
 
-It follows that node's elections as its speaker would: admit() says what it may answer for, and a lost IP is handed over.
+It applies election results as that speaker would: it answers only for IPs that pass the checks before an announcement, and for
+an IP that moves away, until the new owner announces it.
 """
 
 from __future__ import annotations
@@ -90,13 +91,16 @@ def _addresses(decisions: Iterable[Decision]) -> frozenset[IPAddress]:
 
 
 def _could_move(election: Decision, world: World) -> bool:
-    """Return whether a runner-up could serve the IPs. Otherwise giving up would only harm the node's other IPs."""
+    """Return whether another node in the election could serve the IPs.
+
+    If none can, ending proxy ARP would only harm the restarting node's other IPs.
+    """
     runners_up = election.ranking[1:]
     return any(serves(node, election.addresses[0], world, Via.LAYER2) for node in runners_up)
 
 
 class ProxyArp:
-    """A second layer 2 engine, with the other node's interfaces and decisions."""
+    """An ARP and NDP responder that answers for another node's IPs, with its MAC addresses, while its speaker restarts."""
 
     def __init__(
         self,
@@ -155,10 +159,10 @@ class ProxyArp:
         return new
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]], world: World) -> None:
-        """Answer for what the other node has won, and hand over what it has lost. `changed` are this node's own decisions.
+        """Answer ARP and NDP for the IPs that the restarting node wins, and hand over those that it loses.
 
-        Raises:
-            CannotAnswerError: see there.
+        `changed` has this node's own election results. Raises CannotAnswerError if this node is not on the network of an IP
+        that could move.
         """
         theirs = replace(world, me=self.node, links=self._links, owned_at_isolation=self._owned)
         touched: set[IPAddress] = set()
@@ -184,7 +188,7 @@ class ProxyArp:
         return apply_verdicts(election, verdicts, self._plan.decisions.get(key))
 
     def _successors(self, decision: Decision, world: World) -> dict[IPAddress, NodeName]:
-        """Return the new owner of each lost IP that still works through the other node."""
+        """Return the new owner of each IP that moves away from the restarting node, if that node can serve it meanwhile."""
         if decision.winner is None:
             return {}
         answered = [address for address in decision.addresses if address in self.engine.owned()]
@@ -209,12 +213,15 @@ class ProxyArp:
             self.announced_elsewhere(claimed.address)
 
     def announced_elsewhere(self, address: IPAddress) -> None:
-        """Take note that another node has announced an IP, which ends its handover."""
+        """Stop answering for an IP that is being handed over, because its new owner has announced it."""
         if address in self.engine.owned():
             self._release(self._handover.handle(AnnouncementReceived(address), self._now()))
 
     def end_overdue_handovers(self) -> None:
-        """Stop answering for the lost IPs that their new owner has not announced in time. Call it regularly."""
+        """Stop answering for the IPs that have moved away, if their new owner has not announced them in time.
+
+        Call it regularly.
+        """
         self._release(self._handover.tick(self._now()))
 
     def _release(self, released: Sequence[Release]) -> None:
@@ -222,7 +229,7 @@ class ProxyArp:
             self.engine.own({release.address: frozenset() for release in released})
 
     def answers_for(self, service: ServiceKey) -> bool:
-        """Return whether this node answers for a Service in the other's place."""
+        """Return whether this node answers ARP and NDP for a Service on behalf of the restarting node."""
         decision = self._plan.decisions.get(service)
         return decision is not None and decision.announce is not None
 
@@ -249,5 +256,5 @@ class ProxyArp:
         return Facts(conflict_probe=ProbeState.PENDING if is_unchecked else ProbeState.FREE)
 
     def close(self) -> None:
-        """Stop answering."""
+        """Stop answering ARP and NDP for the restarting node."""
         self.engine.close()

@@ -1,4 +1,6 @@
-"""Whether a node is in contact with a gateway, and when to ask it. A pure state machine that counts in rounds.
+"""Tracks whether a gateway answers ARP or NDP, and when to send the next request.
+
+A pure state machine that counts in rounds.
 
 An ARP request needs a sender IP: without one it is an ARP Probe, and a gateway that is starting would give up its address. A node without
 an address in the VLAN therefore asks from an IP that it announces. If it has none, it relies on the requests of the other speakers,

@@ -1,4 +1,4 @@
-"""Sends the requests that contact.py asks for, and keeps the kernel's neighbor entry of a gateway valid.
+"""Probes a gateway by ARP or NDP, as contact.py schedules it, and keeps the kernel's neighbor entry for it valid.
 
 The kernel itself follows a change of the MAC address. But without an IPv4 address in the VLAN it asks from another address, which a
 strict router ignores, so the speaker then refreshes the entry.
@@ -78,7 +78,7 @@ class Gateway:
             self._ask(path, sender, mac)
 
     def _ask(self, path: ReturnPath, sender: IPAddress, mac: bytes) -> None:
-        """Send an ARP request or Neighbor Solicitation. An error is one more way to lose it."""
+        """Send an ARP request or Neighbor Solicitation to the gateway. A send error counts as packet loss."""
         if isinstance(sender, IPv4Address):
             request = arp.request(path.link.mac, sender, IPv4Address(path.gateway))
             answered_mac = b"" if self.contact.misses else mac

@@ -89,7 +89,7 @@ class ReturnPathKernel:
         return marks.collision(path, self._host.marks, self._numbers, self._foreign)
 
     async def add_rules(self, path: ReturnPath) -> None:
-        """Add a path's routing rules if they are missing. It has no effect until set_routes()."""
+        """Add a return path's missing policy routing rules. Replies use the path only once its table has routes to clients."""
         self._paths.add(path)
         for rule in rules.routing(path, self._host):
             if rule not in self._present:
@@ -104,7 +104,7 @@ class ReturnPathKernel:
         return any(self._read_sysctl(IPV4_SETTINGS / name / "src_valid_mark") for name in ("all", interface))
 
     async def keep_only(self, paths: Sequence[ReturnPath]) -> None:
-        """Mark the connections of these paths, and remove what none of them needs."""
+        """Load the nftables rules that mark these return paths' connections, and delete all other paths' routes and rules."""
         marking = rules.marking(paths, self._host)
         if marking != self._marking or not self.table.renew():
             await self.table.check(marking)

@@ -47,7 +47,7 @@ class Marks(NamedTuple):
         return self.mask & ~self.hairpin
 
     def of(self, path: ReturnPath) -> int:
-        """Return a path's mark."""
+        """Return the firewall mark that selects a return path's routing table."""
         lowest_number_bit = self.hairpin << 1
         return self.flag + path.number * lowest_number_bit
 

@@ -40,7 +40,10 @@ class ReturnPath(msgspec.Struct, frozen=True):
 
 
 def paths(world: World, before: Collection[ReturnPath] = ()) -> list[ReturnPath]:
-    """Return this node's paths. One from `before` outlasts the node's selection, because connections may still drain here."""
+    """Return the interfaces and gateways through which this node must send replies, according to its L2Advertisements.
+
+    A path in `before` stays when its L2Advertisement stops selecting the node, because connections may still drain here.
+    """
     selected_nodes = election.cluster_index(world.cluster).selected_nodes
     advertisements = world.cluster.config.l2_advertisements
     names_before = {name for path in before for name in path.advertisements}
@@ -92,7 +95,7 @@ def _subnets_of(link: Link, version: int) -> tuple[Network, ...]:
 
 
 def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[ReturnPath]) -> ReturnPath | None:
-    """Return a path without ranges; None if all numbers are taken."""
+    """Create a return path through a gateway, with no pool ranges yet; None if all routing tables for paths are taken."""
     taken = {path.number for path in existing if path.gateway.version == gateway.version}
     number = _free_number(link, taken)
     if number is None:
@@ -104,7 +107,7 @@ def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[Return
 
 
 def _free_number(link: Link, taken: Collection[int]) -> int | None:
-    """Return an unused path number for an interface; None if all are taken.
+    """Return an unused index for the firewall mark and routing table of an interface's return path; None if all are taken.
 
     The number follows from the interface's name, so that open connections keep it through restarts and other changes.
     """

@@ -53,7 +53,10 @@ class HostSetup(msgspec.Struct, frozen=True):
 
 
 def marking(paths: Collection[ReturnPath], host: HostSetup) -> Ruleset:
-    """Return the nftables rules. Every request marks its connection, so they also cover connections that are already open."""
+    """Return the nftables rules that mark connections and packets with their return path.
+
+    Every packet from a client marks its connection, so they also cover connections that are already open.
+    """
     if not paths:
         return Ruleset()
     chains: dict[str, list[str]] = {name: [] for name in _HOOKS}
@@ -64,7 +67,7 @@ def marking(paths: Collection[ReturnPath], host: HostSetup) -> Ruleset:
 
 
 def _marking(path: ReturnPath, host: HostSetup) -> Iterator[tuple[str, str]]:
-    """Yield each rule of a path with its chain."""
+    """Yield the nftables rules that set and clear one return path's marks, each after the name of its chain."""
     came_in = f'iifname "{path.link.name}"'
     family = "ip" if path.gateway.version == 4 else "ip6"
     to_pool = f"{family} daddr {{ {_pool_elements(path)} }}"
@@ -121,7 +124,7 @@ def _set(owner: str, mask: int, value: int) -> str:
 
 
 def _aliases(path: ReturnPath, host: HostSetup) -> list[tuple[Rule, int]]:
-    """Return another mark for the packets of each transparent proxy, which they have while they are routed.
+    """Return a substitute fwmark for each transparent proxy, which its packets carry during the route lookup.
 
     With src_valid_mark, the proxy's own rule would make the client look like a local address, and the packet like a forgery.
     """
@@ -138,7 +141,10 @@ def _aliases(path: ReturnPath, host: HostSetup) -> list[tuple[Rule, int]]:
 
 
 def routing(path: ReturnPath, host: HostSetup) -> list[Rule]:
-    """Return the routing rules, in the order in which to add them. Requests jump over the path's table, and are routed as before."""
+    """Return a return path's policy routing rules, in the order in which to add them.
+
+    Marked replies use the path's table. Packets from clients skip it, and are routed as before.
+    """
     version = path.gateway.version
     interface = path.link.name
     marks = host.marks

@@ -115,7 +115,7 @@ class ReturnPaths:
                 await self.world_changed.wait()
 
     async def _check_routing(self, world: World) -> None:
-        """Find where the node's own routes and filters make clients fail."""
+        """Record the return paths on which strict rp_filter drops client packets for Pods on other nodes."""
         too_strict = set()
         for path in self._paths:
             if await strict_filter.drops_requests_for_other_nodes(path, world, self._host):
@@ -123,7 +123,7 @@ class ReturnPaths:
         self._too_strict = too_strict
 
     async def _apply(self, wanted: list[ReturnPath]) -> None:
-        """Update the rules. Only an error that concerns all paths is raised."""
+        """Install these return paths' routing and nftables rules, and remove others. Only an error common to all is raised."""
         self._errors = {}
         self._has_work = await self._kernel.read_rules(wanted)
         if not self._has_work:
@@ -165,7 +165,7 @@ class ReturnPaths:
             await self._kernel.set_routes(path, gateway_answers=resolved)
 
     def _sender(self, path: ReturnPath) -> IPAddress | None:
-        """Return the IP from which to ask for a gateway. Some routers answer only their own subnet."""
+        """Return the source IP for ARP or NDP requests to a gateway. Some routers answer only their own subnet."""
         if path.gateway.version == 6:
             return ip_address(path.link.link_local) if path.link.link_local else None
         gateway_subnets = [subnet for subnet in path.subnets if path.gateway in subnet]
@@ -241,7 +241,7 @@ class ReturnPaths:
         return ""
 
     async def stop(self, *, replaced: bool) -> None:
-        """Remove everything, unless another speaker will take this one's place. Call it after run() is cancelled."""
+        """Remove the return paths' rules and routes, unless a new speaker Pod will follow. Call it after run() is cancelled."""
         if replaced:
             for path in self._paths:
                 await gateway.pin(path)

@@ -109,7 +109,7 @@ class Reporter:
         emit(self._recorder, node, "EndpointsAvoided", note)
 
     def redirected_connections(self, avoided: Mapping[NodeName, str], redirects: PodRedirects) -> None:
-        """Report the nodes whose Pods are replaced for this node's Pods, such as an ingress controller."""
+        """Report the failed nodes whose Pod IPs are redirected for local Pods, such as an ingress controller."""
         nodes = redirects.services.keys() & avoided.keys()
         for node in sorted(nodes - self._redirected_from):
             services = join_limited(sorted(redirects.services[node]), SERVICES_SHOWN)

@@ -75,7 +75,10 @@ class DataPathState(StrEnum):
 
 
 class DataPath:
-    """The probes through one node for the IPs of one scope. In each round call settle(), and then probe() if it is due."""
+    """The state machine that tests whether one other node forwards traffic for the Service IPs of one network.
+
+    In each round call settle(), and then probe() if it is due.
+    """
 
     def __init__(self, node: NodeName) -> None:
         self._node = node
@@ -137,7 +140,10 @@ class DataPath:
     # Replies
 
     def settle(self, group: ProbeGroup, world: World, replies: Replies, node_of: Mapping[bytes, NodeName]) -> list[Notify]:
-        """Evaluate the replies of the last round. `node_of` has the node of each known MAC address."""
+        """Update the node's state from the replies to the last round of probes, and return the messages for other speakers.
+
+        `node_of` has the node of each known MAC address.
+        """
         probed = self._sent[-1]
         previous_state = self.state
         passed, controls = self._attribute(group, world, replies, node_of)
@@ -176,7 +182,10 @@ class DataPath:
     def _attribute(
         self, group: ProbeGroup, world: World, replies: Replies, node_of: Mapping[bytes, NodeName]
     ) -> tuple[list[Syn], list[Syn]]:
-        """Return the probes and the controls that were answered through the node they were sent to."""
+        """Return the answered SYNs: those sent through the probed node, and those sent through third nodes for comparison.
+
+        A reply from another node than the SYN went to counts only if the data plane uses direct server return.
+        """
         if group is not self._group:  # IPs may have moved, and with them the detours.
             self._group = group
             self._ambiguous = set()
@@ -294,7 +303,7 @@ class DataPath:
         return ProbeFailed(fault, self._canary, failing, self._misses, until_passed=True, narrowed=narrowed)
 
     def _narrowed_fault(self, address: IPAddress, group: ProbeGroup, world: World) -> Fault | None:
-        """Return a fault for this IP alone, if the scope has other IPs and the evidence does not cover them."""
+        """Return a NotForwarding fault for this IP alone, if its network has other Service IPs that are not shown to fail."""
         if self._several_ips:
             return None
         scope_addresses = (group.address_of(service) for service in world.services.values())
@@ -356,7 +365,7 @@ class DataPath:
     # Probes
 
     def probe(self, group: ProbeGroup, world: World, macs: Mapping[IPAddress, bytes]) -> list[Effect]:
-        """Return what to send in this round."""
+        """Return this round's SYNs and ARP or NDP requests, and any requests that other speakers probe the node too."""
         bursting = self.state is DataPathState.SUSPECT or self._cross_check_rounds > 0
         self._cross_check_rounds = max(0, self._cross_check_rounds - 1)
         self._vouched_probes = max(0, self._vouched_probes - 1)
@@ -392,9 +401,9 @@ class DataPath:
         return [*resolves, *self._sent[-1], *self._ask_opinions(group)]
 
     def _in_turns(self, controls: list[NodeName], count: int) -> list[NodeName]:
-        """Return the order of a round's SYNs: `count` to the probed node, each after one to a control node.
+        """Return the nodes to send a round's SYNs through: the probed node `count` times, alternating with comparison nodes.
 
-        A full queue then loses probes and controls alike.
+        A full queue then drops both kinds alike.
         """
         if not controls:
             return [self._node] * count
@@ -430,12 +439,12 @@ class DataPath:
                 yield service, address
 
     def _probed_address(self, service: Service, group: ProbeGroup) -> IPAddress | None:
-        """Return the IP at which a Service can be probed through the node, if it suits."""
+        """Return the IP at which to probe a Service through the node; None if it has none here, or no reply can be expected."""
         return group.address_of(service) if serves(self._node, service) else None
 
 
 def _syn_counts(*, bursting: bool, compared: bool) -> tuple[int, ...]:
-    """Return how many probes a round sends for each Service, the canary first."""
+    """Return how many SYNs a round sends for each Service, starting with the Service that answered last."""
     if bursting:
         return BURST
     return (1, 1) if compared else (1,)

@@ -51,10 +51,13 @@ class DataPathSockets(Protocol):
         """End the round, and return its replies."""
 
     def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
-        """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
+        """Return the test packets from other nodes seen before and after the tc and nftables hooks since the last call.
+
+        Capturing continues on the interfaces of these groups.
+        """
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
-        """Close the sockets that these groups do not need."""
+        """Close the probe sockets of every interface and IP family that none of these groups of nodes is probed on."""
 
     def counters(self, link: Link) -> LinkCounters:
         """Return an interface's counters."""
@@ -64,7 +67,10 @@ class DataPathSockets(Protocol):
 
 
 class ProbeSockets:
-    """The sockets of all groups. Each is open only while a reply or a trace is expected, because it slows other traffic."""
+    """The packet sockets for probing other nodes.
+
+    Each is open only while a packet is expected, because it slows other traffic.
+    """
 
     def __init__(self) -> None:
         self._ports: dict[tuple[Link, int], _ProbeInterface] = {}
@@ -102,7 +108,10 @@ class ProbeSockets:
         return self._ports[key]
 
     def trace(self, groups: Collection[ProbeGroup]) -> list[Watched]:
-        """Watch for traces on the interfaces of these groups; return what was seen since the last call."""
+        """Return the test packets from other nodes seen before and after the tc and nftables hooks since the last call.
+
+        Capturing continues on the interfaces of these groups, and stops on all others.
+        """
         senders = {address for group in groups for address in group.peers.values()}
         needed = dict.fromkeys((group.link, group.source.version) for group in groups)
         for key in self._watches.keys() - needed:
@@ -112,7 +121,7 @@ class ProbeSockets:
         return [self._watches[key].take(senders) for key in needed]
 
     def keep(self, groups: Collection[ProbeGroup]) -> None:
-        """Close the sockets that these groups do not need."""
+        """Close the probe sockets of every interface and IP family that none of these groups of nodes is probed on."""
         needed = {(group.link, group.source.version) for group in groups}
         for key in self._ports.keys() - needed:
             self._ports.pop(key).close()

@@ -1,4 +1,4 @@
-"""Keeps a path (path.py) for each node that this speaker probes, runs their rounds, and passes messages to them.
+"""Schedules the rounds of test SYNs through other nodes, with one state machine (path.py) for each node and network.
 
 Every other round is "regular": it probes each path that this speaker judges. The rounds between probe only urgent paths.
 What a round has sent sets its pace, which says when checks.py begins the next:
@@ -48,11 +48,11 @@ class DataPathProber:
         self.pace = ProbePace.RESTING
 
     def observed(self) -> Iterator[tuple[str, NodeName, DataPath]]:
-        """Yield the scope, node and probe state of each node that this speaker is responsible for probing."""
+        """Yield the network, node and probe state of each node that this speaker is responsible for probing."""
         return ((scope, node, path) for (scope, node), path in self._paths.items() if path.is_observer)
 
     def traced(self) -> list[ProbeGroup]:
-        """Return the groups in which other nodes should send traces to this one."""
+        """Return the groups of nodes from which to expect traces: test packets that show whether traffic reaches nftables."""
         return [group for group in self._groups.values() if self._traces.is_traced(group)]
 
     def round(
@@ -108,7 +108,7 @@ class DataPathProber:
         self._macs = {ip: mac for ip, mac in of_peers.items() if published.get(ip, mac) == mac}
 
     def receive(self, sender: NodeName, message: ProbeRequest | ProbePassed) -> None:
-        """Handle a request for a second opinion, or the answer to one."""
+        """Handle another speaker's request to probe a suspect node too, or its report that such a probe has passed."""
         key = (message.fault.network, message.node)
         group = self._groups.get(message.fault.network)
         if isinstance(message, ProbePassed):

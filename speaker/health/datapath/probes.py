@@ -38,7 +38,7 @@ class Resolve:
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """Send a trace for a Service to a node's MAC address. No reply is expected: see traces.py."""
+    """Send a node a test packet for a Service, so that it can see whether the packet reaches nftables. No reply is expected."""
 
     group: ProbeGroup
     mac: bytes
@@ -74,7 +74,7 @@ class Replies:
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """The traces that have `arrived` on an interface, and those that have `passed` its tc and nftables hooks."""
+    """The test packets that have `arrived` on an interface, and those that have `passed` its tc and nftables hooks."""
 
     link: Link
     arrived: list[Sighting]
@@ -82,7 +82,7 @@ class Watched:
 
 
 class LinkCounters(NamedTuple):
-    """What an interface has received and sent, together."""
+    """An interface's byte and packet counters, each the sum of both directions."""
 
     octets: int = 0
     packets: int = 0

@@ -33,7 +33,7 @@ It is higher because the ports of a rebooted switch return one by one.
 
 
 class Reachability:
-    """Counts the silent rounds of one other node."""
+    """Counts the probe rounds in which another node answers no ARP or NDP request, to decide whether it is Unreachable."""
 
     def __init__(self, node: NodeName) -> None:
         self._node = node
@@ -58,7 +58,7 @@ class Reachability:
     def has_witness(self) -> bool:
         """Whether it is still worth probing a silent node in every round.
 
-        It is not after many rounds without a witness: the switch is down or isolates its ports.
+        It is not after many rounds in which no third node answered either: the switch is down or isolates its ports.
         """
         return self._unwitnessed_rounds < SILENT_ROUNDS_UNPROVEN
 
@@ -80,7 +80,7 @@ class Reachability:
         return [Resolve(group, target) for target in targets]
 
     def _choose_witnesses(self, group: ProbeGroup) -> list[NodeName]:
-        """Return up to two third nodes, healthy ones if there are any."""
+        """Return up to two third nodes, healthy if possible, whose replies would show that this node's own link works."""
         healthy = group.controls(self._node)  # As in "control group": nodes to compare it with.
         if healthy:
             return healthy
@@ -88,7 +88,7 @@ class Reachability:
         return faulty[:2]
 
     def settle(self, group: ProbeGroup, replies: Replies, *, forwards: bool) -> None:
-        """Evaluate the replies to the last round.
+        """Update the count of rounds in which the node was silent, from the last round's ARP or NDP replies.
 
         `forwards` says that the node has forwarded a test connection, which counts as an answer.
         """

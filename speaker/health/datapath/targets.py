@@ -17,10 +17,11 @@ from speaker.health.boot import STARTING
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ProbeGroup:
-    """The other nodes of a subnet with their addresses, this node's successor first, for probing the IPs in `scope`.
+    """The other nodes of a subnet, through which this node can probe the Service IPs in the CIDR `scope`.
 
-    `faulty` are those with a fault in this scope, and `accused` the verdicts of probes that nodes still hold. `except_in` are
-    the subnets that an off-link scope leaves out.
+    `peers` has their addresses, starting with the next node after this one. `faulty` are those with a fault for these IPs, and
+    `accused` pairs them with the checks that still fail. If `scope` stands for all routed IPs, `except_in` has the directly
+    connected subnets, which it leaves out.
     """
 
     scope: str
@@ -36,7 +37,10 @@ class ProbeGroup:
     """The peers that wait to hear that a probe has passed: see ../boot.py."""
 
     def successors(self, *, both: bool = False) -> Iterator[NodeName]:
-        """Yield the next node, and the one after it with `both`, or if that node may be unable to probe."""
+        """Yield the nodes that this one must probe: the next in order, and possibly the one after it.
+
+        The second is included with `both`, or if the first is faulty and so may be unable to probe it.
+        """
         for node in islice(self.peers, 2):
             yield node
             if node not in self.faulty and not both:
@@ -51,7 +55,7 @@ class ProbeGroup:
         return list(islice(suitable, 2))
 
     def address_of(self, service: Service) -> IPAddress | None:
-        """Return the Service's IP in this scope."""
+        """Return the Service's IP in the network that is probed through these nodes; None if it has none there."""
         in_scope = (address for address in service.addresses if _contains(self.scope, self.except_in, address))
         return next(in_scope, None)
 
@@ -76,9 +80,10 @@ def has_gateway(address: IPAddress, world: World) -> bool:
 
 
 def scopes(world: World, own: Collection[InterfaceAddress]) -> Mapping[str, InterfaceAddress]:
-    """Return each subnet with a pool, and this node's address in it.
+    """Return the networks whose Service IPs are probed, each with this node's source address for the probes.
 
-    Other pools, as with BGP, form an off-link scope, which is probed over the subnet of the Node's address.
+    Each directly connected subnet with a pool is one. All other pools of an IP family, as with BGP, count as one off-link
+    network, which is probed over the subnet of the Node's address.
     """
     config = world.cluster.config
     node = world.cluster.nodes.get(world.me)
@@ -101,7 +106,7 @@ def _is_in_any(address: IPAddress, subnets: Collection[Network]) -> bool:
 
 
 def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, ProbeGroup]:
-    """Return a group for each scope whose interface has carrier."""
+    """Return the other nodes that can be probed for each network of Service IPs, if its interface has carrier."""
     cluster = world.cluster
     candidates = election.cluster_index(cluster).candidates
     if not cluster.health or world.me not in candidates:
@@ -119,7 +124,7 @@ def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, P
 def _group(
     scope: str, address: InterfaceAddress, own: Mapping[InterfaceAddress, Link], others: Mapping[NodeName, NodeHealth]
 ) -> ProbeGroup:
-    """Return the group of a scope that is probed from `address`."""
+    """Collect the nodes in the subnet of `address`, with their faults, for probing the Service IPs in the CIDR `scope`."""
     is_off_link = scope in OFF_LINK.values()
     own_subnets = tuple(own_address.network for own_address in own)
     except_in = own_subnets if is_off_link else ()
@@ -142,7 +147,10 @@ def _group(
 
 
 def _is_about(fault: Fault, scope: str, except_in: tuple[Network, ...]) -> bool:
-    """Return whether a fault is about this scope. A verdict may be published for one IP, or in a full report for all."""
+    """Return whether a fault concerns the Service IPs in the CIDR `scope`.
+
+    A probe failure may be published for a single IP or, if the health report was too long, for the whole node.
+    """
     if fault.advertisement and fault.check is Check.UNREACHABLE:  # That is about a gateway.
         return False
     if fault.network == scope:

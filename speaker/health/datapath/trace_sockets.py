@@ -1,4 +1,4 @@
-"""Watches for the traces (traces.py) of other nodes on one interface and IP family.
+"""Captures other nodes' traces, the test packets that show whether traffic reaches nftables, on one interface and IP family.
 
 Linux gives a frame to taps, then to the tc and nftables hooks, and then to the sockets for its EtherType. So a trace needs a socket on
 each side of the hooks, and both cost all other traffic time. A node sends a trace every PERIOD_S, so after each the sockets are closed
@@ -31,7 +31,10 @@ class _Sockets(NamedTuple):
 
 
 class TraceWatch:
-    """Watches from the first call of take() until close()."""
+    """Captures other nodes' test packets before and after an interface's tc and nftables hooks.
+
+    It runs from the first call of take() until close().
+    """
 
     def __init__(self, link: Link, version: int) -> None:
         self._link = link
@@ -59,7 +62,7 @@ class TraceWatch:
         return seen
 
     def close(self) -> None:
-        """Stop watching."""
+        """Stop capturing, and close the sockets."""
         if self._next_step is not None:
             self._next_step.cancel()
             self._next_step = None

@@ -54,7 +54,7 @@ def has_steering(node: NodeName, world: World) -> bool:
 
 
 class TraceSender:
-    """Builds the trace packets for other nodes, rotating through the Services."""
+    """Builds the test packets by which other nodes see whether traffic reaches nftables, rotating through the Services."""
 
     def __init__(self) -> None:
         self._cursors: Counter[str] = Counter()
@@ -62,7 +62,7 @@ class TraceSender:
         """The last Service of each scope that has one."""
 
     def traces(self, world: World, groups: Collection[ProbeGroup], macs: Mapping[IPAddress, bytes]) -> Iterator[Trace]:
-        """Yield a trace for each node that this speaker probes, if that node needs it."""
+        """Yield an nftables test packet for each node that this speaker probes and that has traffic steering turned on."""
         for group in groups:
             steering = [group.peers[node] for node in group.successors() if has_steering(node, world)]
             if not steering and not has_steering(world.me, world):
@@ -77,11 +77,14 @@ class TraceSender:
             yield from (Trace(group, macs[address], *frontend) for address in steering if address in macs)
 
     def is_traced(self, group: ProbeGroup) -> bool:
-        """Return whether traces are to be expected in a group. The other nodes choose from the same Services."""
+        """Return whether these nodes should be sending nftables test packets here.
+
+        They should if this node has found a Service to test with, because all choose from the same Services.
+        """
         return bool(group.peers) and group.scope in self._chosen
 
     def _next_service(self, group: ProbeGroup, world: World) -> Service | None:
-        """Return the next Service to trace in a group, in round-robin order; None if none suits.
+        """Return the Service to address the next test packet to, in round-robin order; None if none suits.
 
         TCP is preferred, because firewalls may drop the wrong checksum of UDP.
         """
@@ -104,7 +107,7 @@ class TraceSender:
 
 
 def _frontend(service: Service, group: ProbeGroup) -> tuple[IPAddress, int, int] | None:
-    """Return the IP, the protocol and the port of a Service's trace."""
+    """Return the destination IP, protocol and port of a test packet for a Service; None if it has no suitable ones."""
     address = group.address_of(service)
     if address is None:
         return None
@@ -114,14 +117,17 @@ def _frontend(service: Service, group: ProbeGroup) -> tuple[IPAddress, int, int]
 
 
 class TraceResults:
-    """What has become of the traces that were sent to this node. The last result stays while none arrives."""
+    """Tracks whether other nodes' test packets reach nftables on this node. The last result stays while none arrives."""
 
     def __init__(self) -> None:
         self._taken: deque[bool] = deque(maxlen=REMEMBERED)
         self._reach = Reach.UNSEEN
 
     def record(self, watched: Watched, groups: Collection[ProbeGroup], world: World) -> None:
-        """Take note of what was seen on one interface. Only other nodes count, or any client could turn steering off."""
+        """Record whether each test packet on one interface reached nftables unchanged.
+
+        Only those from other nodes count, or any client could turn steering off.
+        """
         senders = {address for group in groups for address in group.peers.values()}
         # The rules are on a bridge's ports. kube-proxy may translate between those and the bridge itself, where traces are watched.
         is_bridge = any(link.bridge == watched.link.index for link in world.links)

@@ -69,7 +69,7 @@ class Verdicts:
         self._heard.pop(fault, None)
 
     def forget_obsolete(self, world: World, scopes: Container[str]) -> bool:
-        """End the verdicts about a scope, or a single Service, that this node no longer serves; return whether there were any."""
+        """Clear the probe failures for a network or Service that this node no longer serves; return whether there were any."""
 
         def is_obsolete(report: ProbeFailed) -> bool:
             service = None if report.service is None else world.services.get(report.service)
@@ -83,11 +83,11 @@ class Verdicts:
         return bool(obsolete)
 
     def failing(self, now: float) -> list[Fault]:
-        """Return the faults to publish."""
+        """Return the unexpired faults that other nodes' probes have found in this node, for its health report."""
         self._held = {fault: verdict for fault, verdict in self._held.items() if verdict.expires_at > now}
         return [verdict.report.narrowed or fault for fault, verdict in self._held.items()]
 
     def wake_at(self) -> float | None:
-        """Return when the next verdict expires."""
+        """Return when the next reported probe failure expires; None if none has a time limit."""
         expiries = [verdict.expires_at for verdict in self._held.values() if verdict.expires_at < inf]
         return min(expiries, default=None)

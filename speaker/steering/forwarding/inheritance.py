@@ -41,7 +41,7 @@ class Inheritance(msgspec.Struct, frozen=True):
         return self.has_rules_for(address) or address in self.with_connections
 
     def covered(self, addresses: Iterable[IPAddress]) -> Inheritance:
-        """Return a copy without the connections to these IPs, which the rings now track."""
+        """Return a copy that no longer lists these IPs as having untracked connections from before the speaker's start."""
         if not self.with_connections:
             return self
         return replace(self, with_connections=self.with_connections.difference(addresses))

@@ -85,7 +85,7 @@ class Rings:
         return self._where(lambda ring: len(ring) > 1)
 
     def promised(self) -> BucketSet:
-        """Return the buckets for which this node will keep its forwarding rules for at least another round."""
+        """Return the hash buckets for which this node keeps its forwarding rules at least until its next periodic report."""
         is_leaving = self.own_drain is not None and self.own_drain.progress is not Progress.SERVING
         buckets = self.held_by(self._me) if is_leaving else self.buckets_of(self._me)
         return buckets - self._unknown
