@@ -139,8 +139,8 @@ class Speaker:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.bgp.leave(departure), name="leave the routers")
             if departure is Departure.POD_STAYS:
-                group.create_task(self.steering.warn_of_shutdown(), name="warn of a shutdown")
-                keeps_ips = await self.layer2.keep_ips(Stopping.MAY_SHUT_DOWN)
+                shuts_down = group.create_task(self.membership.detect_shutdown(), name="detect a shutdown")
+                keeps_ips = await self.layer2.keep_ips(Stopping.MAY_SHUT_DOWN, shuts_down)
             await self.membership.leave(None if keeps_ips else self.reconciler.hand_over_all)
         # The handover needs the sockets, so they are closed last.
         self.layer2.close()

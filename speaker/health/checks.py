@@ -172,6 +172,11 @@ class HealthChecker:
             self._boot.proxy_polled(first_sync, self._loop.time())
             self._publish()
 
+    @property
+    def has_seen_proxy(self) -> bool:
+        """Whether kube-proxy's health check has answered since this speaker started."""
+        return self._proxy.seen
+
     def _other_proxy_fails(self) -> bool:
         return any(other.proxy is not KubeProxyState.SYNCED for other in self._exchange.others())
 

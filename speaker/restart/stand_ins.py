@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -89,7 +89,7 @@ class StandIns:
         exchange.on_message.append(self._received)
         exchange.membership.listeners.append(self._on_event)
 
-    async def find_stand_in(self, stopping: Stopping) -> bool:
+    async def find_stand_in(self, stopping: Stopping, shuts_down: Awaitable[bool] | None = None) -> bool:
         """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
         self._stopping = True
         world = self._observer.world
@@ -102,6 +102,8 @@ class StandIns:
             await asyncio.sleep(POLL_S)  # The reconcile loop gives up the IPs that others can serve.
             if not self._plan.layer2():
                 return False
+        if shuts_down is not None and await shuts_down:
+            return False  # Its Pods have stopped, so a node that serves only part of a shared IP is better.
         for peer in self._best_peers(world):
             if await self._ask(peer):
                 self._log.info("restart_hold_accepted", by=peer)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
 from functools import partial
 
 from config.model import Config, InterfaceName, IPAddress, ServiceKey
@@ -199,9 +199,9 @@ class Layer2Subsystem(Follower):
             tasks["restart-holds"] = self.stand_ins.run
         return tasks
 
-    async def keep_ips(self, stopping: Stopping) -> bool:
+    async def keep_ips(self, stopping: Stopping, shuts_down: Awaitable[bool] | None = None) -> bool:
         """Return whether a peer now answers for the IPs that this node keeps, until its next speaker does."""
-        return self.stand_ins is not None and await self.stand_ins.find_stand_in(stopping)
+        return self.stand_ins is not None and await self.stand_ins.find_stand_in(stopping, shuts_down)
 
     def close(self) -> None:
         """Stop answering ARP and NDP, and probing."""

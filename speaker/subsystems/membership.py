@@ -41,6 +41,7 @@ from speaker.inputs.stores import (
     revision_of,
 )
 from speaker.layer2.ownership import SpeakerSource
+from speaker.restart.departure import proxy_stops_too
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 
@@ -300,6 +301,15 @@ class MembershipSubsystem(Follower):
             scope=context.settings.fast_failover_scope,
         )
         return {"fast-failover": self._failover.run}
+
+    async def detect_shutdown(self) -> bool:
+        """After SIGTERM, return whether the whole host is shutting down. If so, tell the other speakers."""
+        if self.hosts is None or self.checks is None or not self.checks.has_seen_proxy:
+            return False
+        shuts_down = await proxy_stops_too(self._context.edges.kube_proxy)
+        if shuts_down:
+            await self.hosts.announce_shutdown()
+        return shuts_down
 
     async def leave(self, hand_over: Callable[[], Coroutine[Any, Any, None]] | None) -> None:
         """Leave the memberlist cluster. Meanwhile `hand_over` passes the IPs to other nodes, unless they stay."""

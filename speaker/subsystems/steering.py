@@ -8,7 +8,6 @@ from config.model import ServiceKey
 from metallb_py.status.steering import SteeringStatus
 from speaker import optional
 from speaker.followers import Change, Follower
-from speaker.restart.departure import proxy_stops_too
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context, Tasks
 from speaker.subsystems.direct_return import DirectReturnSubsystem
@@ -25,8 +24,6 @@ class SteeringSubsystem:
         self.steering: optional.Steering | None = None
         self._reporter: optional.Reporter | None = None
         self._tasks: Tasks = {}
-        self._hosts = membership.hosts
-        self._proxy = context.edges.kube_proxy
         if not context.settings.traffic_steering:
             return
         self._reporter = optional.Reporter(context.me, api.recorder, context.metrics.steering)
@@ -74,14 +71,6 @@ class SteeringSubsystem:
     def tasks(self) -> Tasks:
         """Return the background tasks of traffic steering, by name."""
         return self._tasks
-
-    async def warn_of_shutdown(self) -> None:
-        """After SIGTERM, tell the other speakers if the whole host is shutting down, so that they steer around it."""
-        if self.steering is None or self._hosts is None:
-            return
-        had_proxy = not self.steering.kernel.proxy_problem
-        if had_proxy and await proxy_stops_too(self._proxy):
-            await self._hosts.announce_shutdown()
 
     async def stop(self, *, replaced: bool) -> None:
         """Stop traffic steering and remove its rules. Call it after the tasks are cancelled.

@@ -18,8 +18,8 @@ LOCAL = Ip(host=65, mode="layer2", policy="Local", workloads=("web",))
 CLUSTER = Ip(host=70, mode="layer2", policy="Cluster", workloads=("dns",))
 
 
-def simulate(script, *ips):
-    layout = Layout(nodes=3, recommended=True, ips=ips, web_on=("n1", "n2", "n3"))
+def simulate(script, *ips, recommended=True):
+    layout = Layout(nodes=3, recommended=recommended, ips=ips, web_on=("n1", "n2", "n3"))
     outcome = run_script(layout, lambda stage: script(Controls(stage)))
     assert not outcome.findings
     return outcome
@@ -39,6 +39,15 @@ def test_a_hanging_shutdown_keeps_no_dead_endpoint_in_use():
         await controls.stage.play(story.PowerOff(node="n3", halt_s=90, seconds=5))
 
     assert lost_s(simulate(script, INGRESS, CLUSTER)) <= POWER_CUT_S
+
+
+@pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
+def test_a_shared_ip_leaves_the_only_node_with_all_its_pods_when_that_shuts_down(recommended):
+    async def script(controls):
+        await controls.stage.play(story.PowerOff(node="n1", halt_s=15, seconds=5))
+
+    shared = Ip(host=70, mode="layer2", policy="Local", workloads=("mail", "dns"))
+    assert lost_s(simulate(script, shared, recommended=recommended)) <= POWER_CUT_S
 
 
 def test_new_udp_flows_pass_by_a_node_whose_speaker_exits_before_nft(monkeypatch):

@@ -88,8 +88,8 @@ class Reboots:
 
         def boot_order(node: NodeName) -> tuple[float, str]:
             delay = world.cluster.health.get(node, _NO_REPORT).preempt_delay
-            wait_ends_at = math.inf if delay is None else delay.ends_at
-            return wait_ends_at, node
+            rank = math.inf if delay is None else delay.rank
+            return rank, node
 
         return sorted(self.nodes(Stage.BOOTING, Stage.BOOTED), key=boot_order, reverse=True)
 

@@ -159,7 +159,7 @@ def test_unreliable_nodes_get_no_new_connections_while_another_can_serve(unrelia
     ids=["one", "most", "the only ones alive"],
 )
 def test_the_latest_booted_nodes_are_avoided_while_a_third_of_the_pods_remains(booted, silent, chosen) -> None:
-    delays = {node: PreemptDelay(PreemptState.AFTER_BOOT, ends_at) for ends_at, node in enumerate(booted)}
+    delays = {node: PreemptDelay(PreemptState.AFTER_BOOT, place=place) for place, node in enumerate(booted)}
     health = {node: NodeHealth(preempt_delay=delay) for node, delay in delays.items()}
     avoider, _ = steps([0], a_table(members=set("1234") - set(silent), silent=silent), health)
     assert chosen_nodes(avoider) == set(chosen)

@@ -74,7 +74,7 @@ def test_a_host_that_returns_without_a_speaker_is_avoided_for_a_minute_unless_it
     ("state", "expected"), [(PreemptState.AFTER_BOOT, "1234"), (PreemptState.WAIVED, ""), (PreemptState.AFTER_DROPOUTS, "")]
 )
 def test_only_a_wait_after_a_boot_counts_and_the_latest_comes_first(state, expected):
-    health = {node: NodeHealth(preempt_delay=PreemptDelay(state, ends_at)) for ends_at, node in enumerate("4321")}
+    health = {node: NodeHealth(preempt_delay=PreemptDelay(state, place=place)) for place, node in enumerate("4321")}
     world = with_cluster(health=health)
     peers = a_table("1234")
     reboots = Reboots()
