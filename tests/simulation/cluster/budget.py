@@ -67,8 +67,14 @@ def stories() -> dict[str, Story]:
     by_name = {path.stem: story.load(path) for path in sorted(STORED.glob("*.yaml"))}
     for kind, seed, install in product(generate.KINDS, SEEDS, INSTALLS):
         name = f"{kind}/{seed}/{install}"
-        by_name[name] = generate.by_name(name)
+        by_name[name] = _with_short_shutdowns(generate.by_name(name))
     return by_name
+
+
+def _with_short_shutdowns(told: Story) -> Story:
+    """A long one would mostly measure how long the default install waits for Kubernetes."""
+    events = (replace(event, halt_s=None) if isinstance(event, story.PowerOff) else event for event in told.events)
+    return replace(told, events=tuple(events))
 
 
 def cost_of(outcome: Outcome) -> Cost:

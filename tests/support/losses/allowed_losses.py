@@ -259,7 +259,7 @@ LIMITS: Final = (
     # Shutdowns.
     Limit("Shutdown", [Disruption.SHUTDOWN], 7, 7, lambda cell: cell.cluster or cell.only_node),
     Limit("Poweroff, BGP", [Disruption.POWEROFF], 1, 1, lambda cell: cell.bgp),
-    Limit("Poweroff, layer 2", [Disruption.POWEROFF], 1, 6, lambda cell: cell.layer2 or cell.direct),
+    Limit("Poweroff, layer 2", [Disruption.POWEROFF], 1, 3, lambda cell: cell.layer2 or cell.direct),
     Limit("Poweroff, only node", [Disruption.POWEROFF], 7, 7, lambda cell: cell.layer2 and cell.only_node),
     Limit("Poweroff, Cluster", [Disruption.POWEROFF], 56, 5, lambda cell: cell.cluster),
     Limit("Early boot", [Disruption.EARLY_BOOT], 3, 3, lambda cell: cell.cluster),

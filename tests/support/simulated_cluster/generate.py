@@ -25,6 +25,8 @@ SHARED_UPLINK: Final = 0.35
 MODERATE: Final = 0.25
 """How often a lossy link loses only MODERATE_LOSS, for long enough to be noticed."""
 HARMLESS: Final = 0.25
+HALTS_S: Final = (2, 10, 30, 90)
+"""How long shutdowns take: at best, with the grace period of Traefik or of a Pod, and at systemd's timeout."""
 LONG_IMAGE_PULL_S: Final = 60
 KINDS: Final = ("sequential", "overlapping")
 IPS: Final = 5
@@ -48,10 +50,18 @@ def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
     layout = replace(layout, gateway=site_chance.random() >= NO_GATEWAY)
     events = tuple(_varied(event, layout, site_chance, needs_limits=sequential) for event in events)
     events = tuple(_perhaps_harmless(event, layout, site_chance) for event in events)
+    shutdown_chance = random.Random(f"shutdown {seed}")
+    events = tuple(_with_length_of_shutdown(event, shutdown_chance) for event in events)
     ingress_chance = random.Random(f"ingress {seed}")
     if ingress_chance.random() < INGRESS_SITE:
         layout = _with_ingress(layout, ingress_chance)
     return Story(sequential=sequential, seed=seed, layout=layout, events=events)
+
+
+def _with_length_of_shutdown(event: Event, chance: random.Random) -> Event:
+    if isinstance(event, story.PowerOff):
+        return replace(event, halt_s=chance.choice(HALTS_S))
+    return event
 
 
 def _with_ingress(layout: Layout, chance: random.Random) -> Layout:

@@ -52,7 +52,8 @@ def _can_receive(cluster: Cluster, pool: Pool, node: Node) -> bool:
     if not _are_linked(cluster, cluster.switch.outsiders["client"], node, pool.network):
         return False
     is_refused = pool.router is not None and node in pool.router.refuses
-    return node.kube_proxy.synced and not is_refused
+    is_halting = node.kube_proxy.process.exited  # No speaker can run there either.
+    return node.kube_proxy.synced and not is_halting and not is_refused
 
 
 def _are_linked(cluster: Cluster, host: Host, other: Host, network: Network = FIRST) -> bool:
