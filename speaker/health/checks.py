@@ -1,4 +1,4 @@
-"""Runs this node's health checks and its probes of other nodes, and publishes the damped result."""
+"""Runs this node's health checks and its probes of other nodes, and publishes its faults with flap damping."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ class HealthChecker:
         return any(other.proxy is not KubeProxyState.SYNCED for other in self._exchange.others())
 
     async def probe(self) -> None:
-        """Probe other nodes until cancelled."""
+        """Send test SYNs through other nodes to check that they forward Service traffic, until cancelled."""
         logged_error = ""
         sent_at = 0.0
         while True:

@@ -168,5 +168,5 @@ class CommonFaults:
         return health
 
     def wake_at(self) -> float | None:
-        """Return when the result changes although the reports do not."""
+        """Return when the nodes that recovered first from a cluster-wide fault stop counting as faulty, or None."""
         return min(self._ends_at.values(), default=None)

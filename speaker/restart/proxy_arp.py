@@ -150,7 +150,10 @@ class ProxyArp:
         self.engine.set_links(self._links)
 
     def add_announced(self, announced: Mapping[ServiceKey, Decision]) -> list[tuple[ServiceKey, Decision]]:
-        """Record that the node announces these Services itself, so they need no check. Return those that are new, for follow()."""
+        """Add Services that the restarting node has begun to announce, and return those with IPs not yet known as its own.
+
+        Their IPs are already in use there, so proxy ARP may answer for them without conflict detection.
+        """
         new = [(key, decision) for key, decision in announced.items() if not self._owned.issuperset(decision.addresses)]
         addresses = _addresses(decision for _, decision in new)
         self._owned |= addresses

@@ -1,4 +1,4 @@
-"""Keeps a node's IPs in place while its speaker Pod is replaced: asks a peer to stand in, and stands in for peers."""
+"""Keeps a node's IPs in place while its speaker Pod is replaced: a peer, the "stand-in", answers ARP and NDP for it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ def _describe(link: Link) -> Interface:
 
 
 class StandIns:
-    """Finds a stand-in for this node, and stands in for one other node at a time. Unless `enabled`, it does neither.
+    """Arranges proxy ARP and NDP during speaker restarts.
+
+    It finds a peer, the "stand-in", to answer for this node, and answers for one other node at a time. Unless `enabled`, it
+    does neither.
 
     `on_announced` is called when this host has announced an IP for the other node. No socket hears the frames of its own host.
     """
@@ -90,7 +93,10 @@ class StandIns:
         exchange.membership.listeners.append(self._on_event)
 
     async def find_stand_in(self, stopping: Stopping, shuts_down: Awaitable[bool] | None = None) -> bool:
-        """Return whether a peer now answers for this node, so that this speaker may stop without handing its IPs over."""
+        """Ask peers to answer ARP and NDP for this node.
+
+        Return whether one does, so that no IP must move when this speaker stops.
+        """
         self._stopping = True
         world = self._observer.world
         if not self._enabled or not world.cluster.health or world.join_wait:
@@ -119,7 +125,7 @@ class StandIns:
         )
 
     def _best_peers(self, world: World) -> list[NodeName]:
-        """Return the peers to ask: those on most of this node's networks, the healthiest, and then the next by name."""
+        """Return the best peers to ask for proxy ARP: on most of this node's networks, then healthiest, then next by name."""
         health = world.cluster.health
         own_subnets = {address.network for address in health[world.me].addresses}
 
@@ -133,7 +139,7 @@ class StandIns:
         return sorted(free, key=preference)[:PEERS_ASKED]
 
     async def _ask(self, peer: NodeName) -> bool:
-        """Ask a peer to stand in, and return whether it has accepted.
+        """Ask a peer to answer ARP and NDP for this node during the restart, and return whether it has accepted.
 
         The acceptance must stay published for so long that even a member that was briefly silent has seen it.
         """
@@ -200,7 +206,7 @@ class StandIns:
             self._exchange.update(stands_in_for=(node, replace(last, stands_in_for=None, macs={})))
 
     def _follow_request(self, node: NodeName, request: StandInRequest) -> None:
-        """Handle a repeated StandInRequest: also answer for the Services that the node has announced since its first."""
+        """Handle a repeated request for proxy ARP: also answer for the Services that the node has announced since its first."""
         if self._proxy is None or self._proxy.node != node:
             return
         decisions = self._plan.decisions
@@ -224,7 +230,7 @@ class StandIns:
             self._end("the new speaker has stopped")
 
     def announced_here(self, address: IPAddress) -> None:
-        """Take note that this node has announced an IP for itself."""
+        """End proxy ARP for an IP that is moving away from the restarting node, because this node has announced it itself."""
         if self._proxy is not None:
             self._proxy.announced_elsewhere(address)
 
@@ -240,7 +246,7 @@ class StandIns:
                 self._end(str(error))
 
     async def run(self) -> None:
-        """Stop standing in when the time is over or the host stops responding."""
+        """Supervise proxy ARP for a restarting node: end it when its time is up or the host stops responding."""
         try:
             while True:
                 await self._began.wait()
@@ -283,7 +289,7 @@ class StandIns:
         return "the speaker is back" if self._returned else "the speaker did not return"
 
     def _follow_shutdown(self, node: NodeName) -> None:
-        """Publish NodeDraining on behalf of the node that this one stands in for, once that Node shuts down."""
+        """Publish the NodeDraining fault on behalf of a node whose speaker has stopped, once that Node shuts down."""
         own = self._exchange.reports[self._exchange.me]
         if own is None or own.stands_in_for is None or not self._observer.stores.is_node_draining(node):
             return
