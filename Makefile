@@ -5,9 +5,10 @@
 
 PYTHON := .venv/bin/python
 IMAGE_PYTHON := build/image-venv/bin/python
-# Tests that mostly wait get one more worker than there are CPUs; a further one would only add an idle lab.
+# Each worker collects all tests first, so more than eight gain little.
+ON_ALL_CORES := --numprocesses auto --maxprocesses 8 --dist worksteal
+# Tests that mostly wait get three workers for two CPUs; a further one would only add an idle lab.
 # Tests of one file share a lab, so they stay on one worker.
-TWO_BY_TWO := --numprocesses 2 --dist worksteal
 THREE_BY_THREE := --numprocesses 3 --dist worksteal
 FILE_BY_FILE := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 # Tests are compiled once, not by each of the processes that run them.
@@ -88,12 +89,12 @@ down: set-up-python  ## remove the lab or the cluster
 	@$(PYTHON) -m lab down
 
 test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
-	@$(PYTHON) -m pytest --quiet $(TWO_BY_TWO) tests/unit
+	@$(PYTHON) -m pytest --quiet $(ON_ALL_CORES) tests/unit
 
-test: set-up-core  ## lint, unit and property tests, short simulations, and the main job on real programs
-	@$(SIDE_BY_SIDE) --note='Other tiers: make test-system (containers, Helm, more routers), make test-all (everything)' $(CORE_JOBS)
+test: set-up-core  ## lint, unit and property tests, some simulated stories, and the main job on real programs
+	@$(SIDE_BY_SIDE) --note='Other tiers: make test-system (simulations, containers, Helm, more routers), make test-all (everything)' $(CORE_JOBS)
 
-test-system: set-up-tests  ### containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
+test-system: set-up-tests  ### the simulations, containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test (lint, unit tests, the main job), make test-all (everything)' $(SYSTEM_JOBS)
 
 simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first, COMPARE_HEALTH=1
@@ -126,10 +127,10 @@ core-lab: set-up-core
 	@nice -n -5 $(PYTHON) -m pytest --tier=core $(IN_THE_LAB)
 
 core-parts: set-up-core
-	@$(PYTHON) -m pytest --tier=core $(TWO_BY_TWO) $(PARTS)
+	@$(PYTHON) -m pytest --tier=core $(ON_ALL_CORES) $(PARTS)
 
 core-units: set-up-core
-	@$(PYTHON) tools/covered.py --tier=core $(TWO_BY_TWO) $(UNITS)
+	@$(PYTHON) tools/covered.py --tier=core $(ON_ALL_CORES) $(UNITS)
 
 system-cluster: set-up-tests
 	@$(PYTHON) -m pytest --tier=system --maxfail=3 tests/cluster
@@ -148,7 +149,7 @@ system-lab: set-up-tests
 test-code: test-units test-parts  ### test-units and test-parts
 
 test-units: set-up-tests  ### the unit tests with coverage, and the checks of the repository
-	@nice $(PYTHON) tools/covered.py $(TWO_BY_TWO) $(UNITS)
+	@nice $(PYTHON) tools/covered.py $(ON_ALL_CORES) $(UNITS)
 
 test-parts: set-up-tests  ### integration and property tests, simulations and fuzzers
 	@nice $(PYTHON) -m pytest $(THREE_BY_THREE) $(PARTS)

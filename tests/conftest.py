@@ -20,7 +20,7 @@ from tests.support.needs import OFFERED, lacking
 from tests.support.outcomes import Outcomes
 from tests.support.parity.plugin import PAGES, Parity
 from tests.support.programs import everything_required
-from tests.support.tiers import CORE, SYSTEM, beyond_core, tier_of, turned_off
+from tests.support.tiers import CORE, SYSTEM, beyond_core, has_only_system_tests, tier_of, turned_off
 from tools.run_tests import OUTCOMES_VARIABLE
 
 # Seeded, so that a run can be repeated. The machine is shared: how long an example takes says nothing.
@@ -63,6 +63,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "offered(*what): what the test cannot do without and nobody can install; see OFFERED")
     if file := os.environ.pop(OUTCOMES_VARIABLE, ""):  # Neither workers nor a pytest that a test starts may report too.
         config.pluginmanager.register(Outcomes(Path(file), config))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare `make test` the import of files that have no test for it. None leaves the decision to pytest."""
+    if config.getoption("--tier") != CORE or not collection_path.match("test_*.py"):
+        return None
+    return has_only_system_tests(collection_path, config.rootpath) or None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

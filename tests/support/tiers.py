@@ -5,6 +5,9 @@ The test's folder decides, unless it has a mark of tests/support/marks.py. `pyte
 
 from __future__ import annotations
 
+import re
+from functools import cache
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -20,14 +23,23 @@ SYSTEM_FOLDERS: Final = (
     "tests/integration/",
     "tests/interop/",
     "tests/networks/",
+    "tests/properties/",
+    "tests/simulation/",
 )
 CORE_GROUPS: Final = ("demo", "bird", "tests")
 """The groups of tools/requirements/debian.txt that `make test` installs."""
 
 
+@cache
+def has_only_system_tests(file: Path, root: Path) -> bool:
+    """Return whether a test file is in a system folder and never names the mark `core`. `make test` need not import it."""
+    in_system_folder = any(file.is_relative_to(root / folder) for folder in SYSTEM_FOLDERS)
+    return in_system_folder and not re.search(rf"\b{CORE}\b", file.read_text())
+
+
 def tier_of(item: pytest.Item) -> str:
     """Return a test's tier. Long tests join the system tier once they are turned on."""
-    if item.get_closest_marker("opt_in"):
+    if item.get_closest_marker("opt_in") or has_only_system_tests(item.path, item.config.rootpath):
         return SYSTEM
     if marker := item.get_closest_marker("tier"):
         return marker.args[0]

@@ -6,22 +6,33 @@ A story with `fails_with` is expected to fail, with just those symptoms. `make l
 import pytest
 
 from tests.simulation.cluster import budget
-from tests.support.marks import system
+from tests.support.marks import core
 from tests.support.simulated_cluster import report
 from tests.support.simulated_cluster.run import run_story
 
 STORIES = budget.stories()
 BASELINE = budget.read_baseline()
 STORED = [name for name in STORIES if "/" not in name]
-GENERATED = [name for name in STORIES if "/" in name]
+EVERYDAY = {
+    "announcing-node-pauses",
+    "dead-node-with-the-default-hold-time",
+    "ingress-with-the-default-install",
+    "node-is-removed-and-added",
+    "only-pod-moves-between-nodes",
+    "partition-heals",
+    "power-cut-with-fast-failover",
+    "reboot-of-the-only-common-node",
+    "speaker-rollout-during-an-update",
+    "two-quick-moves",
+}
+"""The stories of `make test`: one for each common event."""
 
 
 def in_its_tier(name):
-    """Generated stories are long, so `make test` has only those of the first seeds."""
-    return name if STORIES[name].seed < 2 else pytest.param(name, marks=system)
+    return pytest.param(name, marks=core) if name in EVERYDAY else name
 
 
-@pytest.mark.parametrize("name", [*STORED, *map(in_its_tier, GENERATED)])
+@pytest.mark.parametrize("name", [in_its_tier(name) for name in STORIES])
 def test_a_story_keeps_the_promise_and_its_budget(name):
     told = STORIES[name]
     outcome = run_story(told)
@@ -32,10 +43,13 @@ def test_a_story_keeps_the_promise_and_its_budget(name):
         pytest.xfail("a known violation of the promise")
 
 
+@core
 def test_the_baseline_has_the_current_stories():
     assert budget.unrecorded(STORIES, BASELINE) == [], f"record them with: {report.COMMAND} budget --record NAME"
     assert BASELINE.keys() == STORIES.keys()
+    assert STORIES.keys() >= EVERYDAY
 
 
+@core
 def test_each_stored_story_says_what_it_is_about():
     assert [name for name in STORED if not STORIES[name].about] == []

@@ -4,11 +4,11 @@ import sys
 from functools import cache
 
 import pytest
-from slipcover import Slipcover
 
 from lab.bench.scale.dimensions import inputs, measure
 from lab.bench.scale.dimensions.loop import counting_calls
 from lab.bench.scale.dimensions.measure import Phase
+from tests.support.marks import system
 
 DIMENSIONS = {dimension.name: dimension for dimension in inputs.DIMENSIONS}
 SETUPS = {setup.name: setup for setup in measure.SETUPS}
@@ -35,7 +35,9 @@ OF_ONE_SERVICE_OR_IP = ["sharers", "sharers with direct server return", "ports",
 @pytest.fixture(autouse=True)
 def coverage_is_not_counted(monkeypatch):
     """On Python 3.11, Slipcover removes its probes now and then, with a million calls of its own."""
-    remove_probes = getattr(Slipcover, "deinstrument_seen", None)
+    if "slipcover" not in sys.modules:
+        return
+    remove_probes = getattr(sys.modules["slipcover"].Slipcover, "deinstrument_seen", None)
 
     def unprofiled(slipcover):
         profiler = sys.getprofile()
@@ -43,7 +45,7 @@ def coverage_is_not_counted(monkeypatch):
         remove_probes(slipcover)
         sys.setprofile(profiler)
 
-    monkeypatch.setattr(Slipcover, "deinstrument_seen", unprofiled, raising=False)
+    monkeypatch.setattr("slipcover.Slipcover.deinstrument_seen", unprofiled, raising=False)
 
 
 @cache
@@ -53,6 +55,7 @@ def small_and_large(setup, dimension):
         return [measure.costs(SETUPS[setup], DIMENSIONS[dimension], size, meter) for size in sizes]
 
 
+@system
 @pytest.mark.parametrize("dimension", SMALL)
 @pytest.mark.parametrize("setup", ["controller", *STEERING])
 def test_work_grows_no_faster_than_the_input(setup, dimension):
@@ -61,6 +64,7 @@ def test_work_grows_no_faster_than_the_input(setup, dimension):
     assert max(growth.values()) < 1.4 * FACTOR, growth
 
 
+@system
 @pytest.mark.parametrize("dimension", OF_ONE_SERVICE_OR_IP)
 @pytest.mark.parametrize("setup", ["controller", *STEERING])
 def test_an_unrelated_change_costs_the_same_beside_a_large_service(setup, dimension):
@@ -101,11 +105,13 @@ def test_a_service_over_a_limit_keeps_its_ip_and_gets_an_event():
 
 
 @pytest.mark.parametrize("setup", ["controller", *STEERING])
+@system
 def test_edits_leave_no_memory_behind(setup):
     few, many = (measure.memory(SETUPS[setup], DIMENSIONS["edits"], edits) for edits in (20, 100))
     assert many.left - few.left < 100_000  # Each version has about 15 kB of ports.
 
 
+@system
 def test_a_speaker_reads_many_services_in_several_turns():
     with counting_calls() as meter, measure.running(SETUPS["default, layer 2"], meter) as run:
         (burst,) = DIMENSIONS["Services of 100 endpoints"].bursts(600, False)
