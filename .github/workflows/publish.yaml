@@ -1,5 +1,5 @@
 # Started by hand, also in a fork: pushes the image and the chart to the registry of whoever owns this repository.
-# Unlike release.yaml, it signs nothing.
+# Unlike release.yaml, it runs no tests and signs nothing.
 name: publish
 on:
   workflow_dispatch:
@@ -8,11 +8,7 @@ on:
 permissions: {contents: read, packages: write}
 
 jobs:
-  test:
-    uses: ./.github/workflows/test.yaml
-
   publish:
-    needs: test
     runs-on: ubuntu-24.04  # It has Podman and Helm.
     timeout-minutes: 30
     steps:
