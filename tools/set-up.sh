@@ -207,6 +207,7 @@ if [ "$list" = deploy ]; then
     for client in kubectl helm; do
         command -v "$client" >/dev/null 2>&1 || install_list download
     done
+    case $(kubectl config view 2>/dev/null) in *auth-provider:*) install_list auth-provider ;; esac
 fi
 # The commands lbctl and kubectl-lb, the old module names, and the checkout on the interpreter's path.
 if ! cmp -s pyproject.toml .venv/.pyproject.toml; then

@@ -53,10 +53,10 @@ def test_containerfile_matches_the_image_config() -> None:
     ]
 
 
-@pytest.mark.parametrize("part", ["runtime.txt", "lab.txt", "deploy.txt", "download.txt"])
+@pytest.mark.parametrize("part", ["runtime.txt", "lab.txt", "deploy.txt", "download.txt", "auth-provider.txt"])
 def test_each_list_is_a_subset_of_the_full_lock(part) -> None:
     lock, listed = (
-        set(re.findall(r"^[\w.-]+==\S+", Path(ROOT / "tools" / "requirements" / name).read_text(), re.MULTILINE))
+        set(re.findall(r"^([\w.-]+)\S*?==(\S+)", Path(ROOT / "tools" / "requirements" / name).read_text(), re.MULTILINE))
         for name in ("lock.txt", part)
     )
     assert listed <= lock

@@ -143,7 +143,7 @@ def installed_lists(clone: Path, *goals: str, pip_status: int = 0) -> list[str]:
     (clone / "asked").write_text("")
     result = set_up(clone, *arguments_for(*goals), PIP_STATUS=str(pip_status))
     assert result.returncode == pip_status, result.stderr
-    return re.findall(r"tools/requirements/(\w+)", (clone / "asked").read_text())
+    return re.findall(r"tools/requirements/([\w-]+)", (clone / "asked").read_text())
 
 
 def arguments_for(*goals: str) -> list[str]:
@@ -163,6 +163,8 @@ def test_the_environment_grows_with_the_goals_and_never_shrinks(clone: Path) -> 
     put(clone / "bin", "kubectl", "")
     put(clone / "bin", "helm", "")
     assert installed_lists(clone, "deploy") == ["pip", "deploy"]
+    put(clone / "bin", "kubectl", "echo '    auth-provider:'")
+    assert installed_lists(clone, "deploy") == ["auth-provider"]
     assert installed_lists(clone, "demo") == ["lab"]
     assert installed_lists(clone, "down") == []
     assert installed_lists(clone, "deploy", "test-quick") == ["lock"]

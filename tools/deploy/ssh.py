@@ -8,6 +8,7 @@ import subprocess
 import warnings
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import compress, pairwise
 from pathlib import Path
@@ -99,7 +100,7 @@ def _ctr_of(node: Node) -> str:
 
 def _located(program: str) -> str:
     """Return a shell word for a program's path. Neither sudo nor SSH searches these folders on every system."""
-    return f'"$(PATH=$PATH:/usr/local/bin:/snap/bin; command -v {program} || echo {program})"'
+    return f'"$(PATH=$PATH:/usr/local/bin:/snap/bin command -v {program} || echo {program})"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +126,11 @@ class Ssh:
             return  # A repeated run: the build before this one stays pinned.
         with ThreadPoolExecutor(AT_ONCE) as threads:
             changes = [threads.submit(self._pin_only, login, {new_tag, previous_tag}) for login in self.logins]
-        for finished in changes:
-            finished.result()
+        try:
+            for finished in changes:
+                finished.result()
+        except DeployError as error:  # sudo may allow only the import.
+            shell.note(f"WARNING: garbage collection may delete the image that a rollback needs: {error.cause}")
 
     def _pin_only(self, login: Login, tags: Collection[str]) -> None:
         for row in login.output("images list", "list the images").splitlines():
@@ -143,7 +147,8 @@ class Ssh:
 
 def _import(login: Login, name: str, archive: Path) -> None:
     login.output("images import -", "import the image", archive)
-    _pin(login, name)
+    with suppress(DeployError):  # keep_builds() tries again, and warns.
+        _pin(login, name)
 
 
 def _pin(login: Login, name: str) -> None:

@@ -1,6 +1,7 @@
 """`make deploy NODES=…` with the real containerd and sudo. A script stands for ssh, and gives the node its own /etc and /run."""
 
 import getpass
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -17,6 +18,7 @@ from tools.release.wheels import host_architecture
 
 pytestmark = pytest.mark.needs("root", "containerd", "sudo")
 PASSWORD = "it's $ecret"
+SUDO_DEFAULTS = "Defaults !syslog, !mail_badpass, !lecture, !pam_session"
 SSH = """#!/bin/sh -e
 [ -n "$INSIDE" ] || INSIDE=1 exec unshare --mount --uts "$0" "$@"
 while [ "${1#-}" != "$1" ]; do shift; done
@@ -44,7 +46,7 @@ def machine(monkeypatch):
             "ip": "#!/bin/sh\n",
             "passwd": "root:x:0:0::/:/bin/sh\nadmin:x:4321:0::/:/bin/sh\n",
             "shadow": f"root:*:20000::::::\nadmin:{hashed}:20000::::::\n",
-            "sudoers": "Defaults !syslog, !mail_badpass, !lecture, !pam_session\nadmin ALL=(ALL) ALL\n",
+            "sudoers": f"{SUDO_DEFAULTS}\nadmin ALL=(ALL) ALL\n",
             "hosts": "127.0.0.1 localhost n1 n2\n",
             "config.toml": CONTAINERD.format(folder),
         }
@@ -106,6 +108,15 @@ def test_sudos_password_is_asked_until_it_is_right_and_never_shown(monkeypatch, 
     assert pinned_tags() == {tag}
     assert typed == []
     assert "ecret" not in capsys.readouterr().out + repr(destination)
+
+
+def test_a_sudo_that_allows_only_the_import_gets_a_warning(capsys):
+    ctr = f"{shutil.which('ctr')} --namespace k8s.io"
+    rule = f"admin ALL=(ALL) NOPASSWD: {ctr} version, {ctr} images import -"
+    (shell.WORK / "sudoers").write_text(f"{SUDO_DEFAULTS}\n{rule}\n")
+    destination = ssh.prepare(["admin@n1"], [node("n1")], [])
+    destination.keep_builds(deliver(destination, b"code"), "")
+    assert capsys.readouterr().out.count("garbage collection") == 1
 
 
 def test_without_a_terminal_the_missing_password_is_named():
