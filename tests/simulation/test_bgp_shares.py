@@ -7,7 +7,7 @@ import pytest
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from speaker.steering.forwarding.drains import IDLE_S
 from speaker.steering.probe.frames import ProbeStep
-from tests.support.marks import LONG, long, system
+from tests.support.marks import LONG, long
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
@@ -75,7 +75,6 @@ def test_without_the_annotation_a_rehash_resets_connections_and_no_probe_is_sent
     assert simulate(script, direct=False) == []
 
 
-@system
 @each_seed
 def test_maintenance_breaks_no_connection(seed):
     async def script(controls, connections):
@@ -91,7 +90,6 @@ def test_maintenance_breaks_no_connection(seed):
     simulate(script, seed)
 
 
-@system
 @each_seed
 def test_speaker_crash_and_rollout_break_no_connection(seed):
     async def script(controls, connections):
@@ -150,7 +148,7 @@ def test_a_booted_node_advertises_only_once_its_rules_are_loaded():
 
 
 @pytest.mark.parametrize("seed", range(9) if LONG else [4])  # With seed 4, the node does not notice a short pause.
-@pytest.mark.parametrize("seconds", [1.5, pytest.param(6, marks=system)])
+@pytest.mark.parametrize("seconds", [1.5, 6])
 def test_pause_within_the_hold_time_breaks_no_connection(seed, seconds):
     async def script(controls, connections):
         node = controls.chance.choice(controls.nodes)

@@ -13,9 +13,6 @@ from metallb_py.kube.resources import SERVICES
 from tests.support.api_servers import client_of, running_server
 from tests.support.builders import NAMESPACE, a_pool_document
 from tests.support.fake_api import ApiError, FakeApi, Json
-from tests.support.marks import system
-
-pytestmark = system
 
 COLLECTION, POOLS = "/api/v1/namespaces/default/services", f"/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/ipaddresspools"
 WEB, STATUS = f"{COLLECTION}/web", f"{COLLECTION}/web/status"

@@ -6,7 +6,7 @@ import math
 import pytest
 
 from speaker.health.proxy_client import HEALTHZ_PORT, METRICS_PORT
-from tests.support.marks import long, system
+from tests.support.marks import long
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls
 from tests.support.simulated_cluster.story import Ip, Layout
@@ -25,7 +25,7 @@ def layout(*, recommended: bool, nodes: int = 3, health_port: bool = True) -> La
     return Layout(nodes=nodes, recommended=recommended, ips=tuple(ips), proxy_health_port=health_port)
 
 
-@pytest.mark.parametrize("recommended", [pytest.param(False, marks=long), pytest.param(True, marks=system)])
+@pytest.mark.parametrize("recommended", [pytest.param(False, marks=long), True])
 @pytest.mark.parametrize(
     ("nodes", "ports", "late_s", "first_sync_s", "shares_kernel"),
     [
@@ -64,7 +64,6 @@ def test_a_slow_first_sync_fails_no_request(recommended, nodes, ports, late_s, f
     assert not run_script(layout(recommended=recommended, nodes=nodes, health_port=bool(ports)), script).findings
 
 
-@system
 @pytest.mark.parametrize("ports", [BOTH_PORTS, [HEALTHZ_PORT]], ids=["metrics", "no metrics"])
 def test_a_speaker_that_is_replaced_soon_after_a_boot_does_not_wait(ports):
     async def script(stage):

@@ -15,7 +15,6 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from tests.support.marks import system
 from tests.support.simulated_cluster import report, story
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.run import run_script
@@ -205,7 +204,7 @@ FURTHER_CAUSES = {
     "stalled-kube-proxy": Cause(events(story.StallKubeProxy(node="n1", seconds=20))),
     "api-outage": Cause(events(story.StopApi(seconds=20))),
 }
-CASES = [*CAUSES, *(pytest.param(name, marks=system) for name in FURTHER_CAUSES)]
+CASES = [*CAUSES, *FURTHER_CAUSES]
 
 
 def simulate(cause, seed, *, recommended, flags=()):

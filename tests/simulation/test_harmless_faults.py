@@ -8,12 +8,10 @@ import pytest
 from lab.clients.kubectl import custom_resource
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
-from tests.support.marks import LONG, system
+from tests.support.marks import LONG
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import POLL_S, Owners, layout_with_homes
-
-pytestmark = system
 
 SEEDS = range(int(os.environ["SEEDS"])) if "SEEDS" in os.environ else (0, 1, 3, 8) if LONG else (0, 1)
 """A seed also sets the number of nodes, from 2 to 10."""

@@ -6,14 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from speaker.decide.health import Rules
-from tests.support.marks import system
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls, run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
 
-pytestmark = system
 both_installs = pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 NODES = ("n1", "n2", "n3")
 

@@ -4,13 +4,12 @@ import asyncio
 
 import pytest
 
-from tests.support.marks import long, system
+from tests.support.marks import long
 from tests.support.simulated_cluster import netfilter, story
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls, speaker_on
 from tests.support.simulated_cluster.story import Ip, Layout
 
-pytestmark = system
 POWER_CUT_S = 1.5
 INGRESS = Ip(host=65, mode="layer2", policy="Local", workloads=("ingress",))
 LOCAL = Ip(host=65, mode="layer2", policy="Local", workloads=("web",))

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.support.losses.allowed_losses import IDLE_MAX_S
-from tests.support.marks import LONG, system
+from tests.support.marks import LONG
 from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX
 from tests.support.simulated_cluster.run import run_story
 from tests.support.simulated_cluster.scripts.connections import Connections
@@ -153,7 +153,6 @@ def test_a_crashed_speaker_that_is_asked_before_it_has_joined_everyone_keeps_its
     simulate(script, direct=True)
 
 
-@system
 @pytest.mark.parametrize("stop", [Controls.delete_speaker, Controls.kill_speaker])
 def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_connection(stop):
     async def script(controls, _owners, connections):
@@ -176,7 +175,7 @@ def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_
     simulate(script, direct=True)
 
 
-@pytest.mark.parametrize("direct", [False, pytest.param(True, marks=system)])
+@pytest.mark.parametrize("direct", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_sequence_of_planned_moves_breaks_a_connection(seed, direct):
     async def script(controls, _owners, connections):
@@ -297,7 +296,6 @@ def test_one_speaker_that_cannot_steer_keeps_all_patient():
     simulate(script, without_nft=["n2"])
 
 
-@system
 def test_a_connection_that_was_once_idle_for_too_long_survives_the_next_move():
     async def script(controls, owners, connections):
         first, second = controls.nodes

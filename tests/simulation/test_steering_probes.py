@@ -10,7 +10,6 @@ from speaker.decide.health import Steers
 from speaker.steering.loading.kernel import BYPASSED
 from speaker.steering.probe.frames import ProbeStep
 from speaker.steering.probe.path import PERIOD_S
-from tests.support.marks import system
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
@@ -61,7 +60,7 @@ def shares(node):
 
 @pytest.mark.parametrize(
     ("kinds", "cause"),
-    [({ProbeStep.PROBE}, "client's source IP"), pytest.param(set(ProbeStep), "no other speaker answers", marks=system)],
+    [({ProbeStep.PROBE}, "client's source IP"), (set(ProbeStep), "no other speaker answers")],
 )
 def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(kinds, cause):
     async def script(controls, observer):
@@ -104,7 +103,6 @@ def test_an_older_speaker_is_told_that_a_node_with_a_filter_does_not_steer_at_al
     run(layout_with_homes(3, networks=2, recommended=True, direct=True), script)
 
 
-@system
 def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
     async def script(controls, observer):
         gossip = controls.cluster.gossip
@@ -123,7 +121,6 @@ def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
     simulate(script, 2, networks=1)
 
 
-@system
 def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_filter():
     async def script(controls, observer):
         assert observer.serving("n1") == {"n1", "n2"}

@@ -6,13 +6,11 @@ import os
 import pytest
 from msgspec.structs import replace
 
-from tests.support.marks import LONG, system
+from tests.support.marks import LONG
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
-
-pytestmark = system
 
 SEEDS = range(int(os.environ.get("SEEDS", "3" if LONG else "1")))
 SIZES = [2, 3, 5] if LONG or len(SEEDS) > 1 else [2, 3]

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.marks import system
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.control_plane import SERVICES
 from tests.support.simulated_cluster.scripts.controls import Controls, run
@@ -88,7 +87,6 @@ def lines_for_new_services(existing, *, recommended):
     return lines
 
 
-@system
 @pytest.mark.parametrize("recommended", [False, True])
 def test_no_module_visits_all_services_for_a_new_one(recommended):
     among_few = lines_for_new_services(FEW, recommended=recommended)

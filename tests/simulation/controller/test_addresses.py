@@ -7,10 +7,8 @@ import os
 import pytest
 
 from tests.simulation.controller.addresses import Handover, Script, play
-from tests.support.marks import LONG, system
+from tests.support.marks import LONG
 from tests.support.virtual_time import run
-
-pytestmark = system
 
 SEEDS = range(int(os.environ["HISTORIES"])) if "HISTORIES" in os.environ else range(0 if LONG else 230, 330)
 

@@ -8,7 +8,6 @@ import pytest
 
 from controller import run as controller
 from controller import settings
-from tests.support.marks import system
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.containers import CONTROLLER_FLAGS
 from tests.support.simulated_cluster.control_plane import SERVICES
@@ -227,7 +226,6 @@ def test_a_resting_leader_serves_after_an_outage_of_the_api_server(outage_s, los
     play(script)
 
 
-@system
 def test_two_replicas_keep_their_leader_on_a_starved_api_server_and_take_over_fast_afterwards(monkeypatch):
     async def script(site):
         site.start("a", SHORT_LEASE)

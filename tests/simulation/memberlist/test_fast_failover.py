@@ -12,10 +12,8 @@ from speaker.decide.peer_table import Host
 from speaker.failover.quorum import DEAD_NODES_MAX
 from speaker.gossip.hosts.host_watch import LINGER_S
 from tests.simulation.memberlist.voters import Voters
-from tests.support.marks import LONG, system
+from tests.support.marks import LONG
 from tests.support.memberlist.network import Power
-
-pytestmark = system
 
 SEEDS = range(150 if LONG else 2)
 

@@ -21,11 +21,9 @@ from speaker.gossip.hosts.host_probe import ROUNDS
 from speaker.gossip.hosts.host_watch import ProbeHost
 from speaker.gossip.joining import Join, JoinEnded, JoinState, MembersChanged, PodsListed
 from tests.simulation.memberlist.voters import Voters
-from tests.support.marks import long, system
+from tests.support.marks import long
 from tests.support.memberlist.network import Power
 from tests.support.memberlist.ring import PORT, Node
-
-pytestmark = system
 
 PROBE_PACKETS = 2 * (ROUNDS + 2 * (ROUNDS - 1))
 """Pings and SYNs of one probe of a silent host, and at most as many for the wait for a late reply."""

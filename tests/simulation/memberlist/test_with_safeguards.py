@@ -5,10 +5,7 @@ from dataclasses import replace
 
 from memberlist.effects import Left
 from memberlist.profiles import PROFILES, configured
-from tests.support.marks import system
 from tests.support.memberlist.ring import Ring
-
-pytestmark = system
 
 
 def three_members(seed: int, **changes: bool) -> Ring:
