@@ -91,10 +91,10 @@ down: set-up-python  ## remove the lab or the cluster
 test-quick: set-up-python  ## the unit tests alone, without coverage; needs no root
 	@$(PYTHON) -m pytest --quiet $(ON_ALL_CORES) tests/unit
 
-test: set-up-core  ## lint, unit and property tests, some simulated stories, and the main job on real programs
+test: set-up-core  ## lint, unit tests, some simulated stories, and the main job on real programs
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test-system (simulations, containers, Helm, more routers), make test-all (everything)' $(CORE_JOBS)
 
-test-system: set-up-tests  ### the simulations, containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
+test-system: set-up-tests  ### simulations, property tests, containers, Helm, the guest kernel, the browser, parity with MetalLB, tutorials, the lab's own tests
 	@$(SIDE_BY_SIDE) --note='Other tiers: make test (lint, unit tests, the main job), make test-all (everything)' $(SYSTEM_JOBS)
 
 simulate: set-up-python  ### fresh stories in the simulated cluster, on all cores; needs no root; MINUTES=10, SEED=the first, COMPARE_HEALTH=1
