@@ -43,22 +43,22 @@ ROUTE_WARNING_THRESHOLD: Final = 40_000
 
 
 class DecisionListener(Protocol):
-    """Receives decisions and problems."""
+    """The callbacks by which the BGP announcer reports route decisions and configuration errors."""
 
     def decided(self, key: ServiceKey, service: Service | None, before: BgpDecision | None, after: BgpDecision | None) -> None:
-        """Handle a Service's new BGP decision, which may equal the previous one."""
+        """Report which prefixes a Service now advertises. It is also called if they have not changed."""
         ...
 
     def peers(self, service: ServiceKey, peers: Sequence[PeerName]) -> None:
-        """Handle a possible change of the peers that get a Service's routes."""
+        """Report the BGPPeers that get a Service's routes. It is called whenever they may have changed."""
         ...
 
     def complete(self) -> None:
-        """Handle the end of start-up: every Service has been decided, and the initial routes are in the table."""
+        """Report that start-up is over: every Service has been evaluated, and its initial routes are computed."""
         ...
 
     def problems(self, problems: Sequence[Problem]) -> None:
-        """Handle a change of the BGPPeers' problems on this node."""
+        """Report the current configuration errors and warnings of this node's BGPPeers. It is called when they change."""
         ...
 
     def too_many_routes(self, routes: int) -> None:
@@ -67,12 +67,12 @@ class DecisionListener(Protocol):
 
 
 class RouteGate(Protocol):
-    """Delays the start and the end of routes; see speaker/admission/routes.py."""
+    """The interface that can delay advertising and withdrawing a route; speaker/admission/routes.py implements it."""
 
     def admit(
         self, service: Service, wanted: BgpDecision, current: Mapping[ServiceKey, BgpDecision], world: World
     ) -> BgpDecision:
-        """Return the decision to put into effect."""
+        """Return a Service's routes to apply now: the `wanted` ones, unless their advertisement or withdrawal must wait."""
         ...
 
     def forget(self, key: ServiceKey) -> None:
@@ -117,7 +117,10 @@ class _InitialRoutes:
         """The Services whose initial routes still wait for kube-proxy or traffic steering."""
 
     def record(self, key: ServiceKey, decision: BgpDecision | None) -> None:
-        """Take note of a Service's new decision; None if it was deleted."""
+        """Record whether a Service's initial route still waits, and so holds back End-of-RIB.
+
+        `decision` is None after a deletion.
+        """
         is_delayed = decision is not None and decision.reason in {Reason.WAITING_FOR_KUBE_PROXY, Reason.WAITING_FOR_STEERING}
         if not is_delayed:
             self.delayed.discard(key)
@@ -130,7 +133,9 @@ class _InitialRoutes:
 
 
 class Announcer:
-    """Owns the routes of this node. `node_facts` returns the current NodeFacts.
+    """Computes this node's BGP sessions and routes, and passes them to ExaBGP.
+
+    `node_facts` returns the node's addresses, labels and Secrets.
 
     `router_watch` discovers the routers of unnumbered peers.
     `on_peerings` is called with the peerings whenever they change, for BFD.
@@ -189,7 +194,7 @@ class Announcer:
         await self._supervisor.run()
 
     def sync(self, config: Config) -> None:
-        """Apply the configuration, and the current facts about the node and its routers."""
+        """Recompute this node's BGP sessions from the BGPPeers, the node's addresses and the discovered routers."""
         self._learn_asns()
         facts = replace(
             self._node_facts(),
@@ -210,7 +215,7 @@ class Announcer:
             self._apply_peerings()
 
     def _apply_peerings(self) -> None:
-        """Pass the changed peerings to everything that depends on them. The supervisor gets them in flush()."""
+        """Pass the changed BGP sessions to BFD and the route table. ExaBGP gets them in flush()."""
         self.changed.set()
         self._on_peerings(self.peering_set.peerings)
         if self.peering_set.peerings:
@@ -228,7 +233,7 @@ class Announcer:
                 self._learned_asns[peering.peer] = state.peer.asn
 
     def decide(self, key: ServiceKey, service: Service | None, world: World) -> None:
-        """Decide one Service, or forget it if it was deleted."""
+        """Recompute a Service's BGP routes, or remove them if it was deleted."""
         before = self.table.decisions.get(key)
         after = self._admitted_decision(key, service, world)
         self._initial_routes.record(key, after)
@@ -253,7 +258,7 @@ class Announcer:
             self._report_peers(affected_key)
 
     def _update_prefix_index(self, key: ServiceKey, before: BgpDecision | None, after: BgpDecision | None) -> None:
-        """File a Service under its new prefixes."""
+        """Update the index from prefixes to Services, after a Service's prefixes have changed."""
         if before is not None:
             for offer in before.offers:
                 services = self._services_by_prefix.get(offer.prefix, set())
@@ -265,7 +270,7 @@ class Announcer:
                 self._services_by_prefix.setdefault(offer.prefix, set()).add(key)
 
     def _admitted_decision(self, key: ServiceKey, service: Service | None, world: World) -> BgpDecision | None:
-        """Return the decision to put into effect now; None for a deleted Service."""
+        """Return the routes to advertise for a Service now, allowing for any delay; None for a deleted Service."""
         if service is None:
             if self._admission is not None:
                 self._admission.forget(key)
@@ -286,7 +291,7 @@ class Announcer:
             self._reported_peers.pop(service, None)
 
     def flush(self, *, all_decided: bool, configured: bool = True) -> None:
-        """Pass changes to the supervisor, even if the table is not complete yet.
+        """Pass the changed sessions and routes to ExaBGP, even while some Services have yet to be evaluated.
 
         `configured` says that the whole BGP configuration is known; nothing is sent before that.
         `all_decided` says that no Service is waiting for decide().

@@ -86,7 +86,7 @@ class NeighborState(msgspec.Struct):
         return prefix in self.sent or prefix in self.uncertain
 
     def record_sent(self, prefix: Prefix, route: Route | None) -> None:
-        """Record that a dirty prefix was announced with this route, or withdrawn if it is None."""
+        """Record that a pending change was sent: the prefix was announced with this route, or withdrawn if it is None."""
         del self.dirty[prefix]
         self.uncertain.discard(prefix)
         self.sent.pop(prefix, None)  # A replaced route moves to the end.
@@ -94,7 +94,7 @@ class NeighborState(msgspec.Struct):
             self.sent[prefix] = route
 
     def update_draining(self, changed: Iterable[Prefix], until: float | None) -> None:
-        """Drain those of the changed prefixes that are no longer desired; with `until` None, none starts to drain.
+        """Start the graceful shutdown (RFC 8326) of the changed prefixes that are no longer desired, unless `until` is None.
 
         A route that drains already keeps its deadline, or a stream of withdrawals would hold all of them back.
         """

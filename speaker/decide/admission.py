@@ -37,14 +37,17 @@ from speaker.decide.world import Service, World
 
 
 class ProbeState(Enum):
-    """The result of probing an IP, while no MAC address is known to answer for it."""
+    """The result of an ARP or NDP probe for an IP that nobody has answered: still pending, or the IP is free."""
 
     PENDING = auto()
     FREE = auto()
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node knows about one IP beyond its World. The defaults raise no objection, and times are on a monotonic clock."""
+    """The local state that decides whether this node may announce an IP now, such as probe results and deadlines.
+
+    The defaults raise no objection, and times are on a monotonic clock.
+    """
 
     answering: bool = False
     """Whether the node already announces or advertises the IP."""
@@ -76,7 +79,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Answer(IntEnum):
-    """Whether a node answers for an IP, from the firmest refusal to consent."""
+    """Whether a node may announce an IP: no, after a check, after loading its nftables rules, or yes."""
 
     NO = 0
     AFTER_CHECK = 1
@@ -96,7 +99,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Facts, now: float) -> Verdict:
-    """Return whether `world.me` answers for an IP, given the elections of all Services on it."""
+    """Return whether this node may announce an IP by ARP or NDP now, given the election results of all its Services."""
     no_endpoints = all(election.reason is Reason.NO_READY_ENDPOINT for election in elections)
     if no_endpoints and _is_in_outage_grace(facts, now) and _lacks_only_endpoints(elections[0], world):
         return _kept_after_outage(facts)
@@ -116,7 +119,7 @@ def admit(ip: IPAddress, elections: Sequence[Decision], world: World, facts: Fac
 
 
 def admit_route(service: Service, world: World, facts: Facts, now: float) -> Verdict | None:
-    """Return a verdict that overrules the BGP decision on a Service for now; None to follow that decision.
+    """Return whether to delay advertising or withdrawing a Service's BGP route; None if no delay is needed.
 
     YES keeps the route that the node advertises. Any other answer delays a new route.
     """
@@ -247,7 +250,10 @@ def _has_ready_endpoint(ip: IPAddress, world: World) -> bool:
 
 
 def apply_verdicts(election: Decision, verdicts: Mapping[IPAddress, Verdict], before: Decision | None) -> Decision:
-    """Combine a Service's election with the verdicts on its IPs. `before` is the decision in effect."""
+    """Return a Service's election result without the IPs that this node may not announce yet.
+
+    `verdicts` has the result of admit() for each IP, and `before` is the decision in effect.
+    """
     if election.announce is None:  # The election gives this node nothing to announce.
         if before is not None and _survives_outage(before, election, verdicts):
             return before

@@ -37,7 +37,7 @@ class NodeChanges(msgspec.Struct, frozen=True):
 
 
 def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
-    """Return how two states of the cluster differ."""
+    """Return the nodes that were lost or have changed between two snapshots of the cluster."""
     if after is before:
         return NodeChanges()
     members_before = before.members or frozenset()
@@ -115,7 +115,7 @@ def _without(outside: Mapping[Network, frozenset[NodeName]], nodes: set[NodeName
 
 
 def may_change(decision: Decision, service: Service, touched: frozenset[NodeName], demoted: frozenset[NodeName]) -> bool:
-    """Return whether touched nodes can affect the decision about a Service that has its IP to itself."""
+    """Return whether changes to the `touched` nodes can alter the election of a Service that shares no IP."""
     ranking = decision.ranking
     if not ranking or not touched.isdisjoint(ranking):
         return True

@@ -53,7 +53,7 @@ class Changes(msgspec.Struct, frozen=True):
 
 
 class Backlog:
-    """Three queues in order of priority. A Service is in at most one, the highest that applies."""
+    """The queue of Services to re-evaluate, with three priorities. A Service is queued once, at the highest that applies."""
 
     def __init__(self) -> None:
         self._queues: tuple[dict[ServiceKey, None], ...] = ({}, {}, {})
@@ -99,7 +99,7 @@ class Backlog:
             self._put(_AFFECTED, won)
 
     def take(self, candidates: int) -> tuple[ServiceKey, ...]:
-        """Return the next batch, sized for a cluster with this many candidates."""
+        """Remove and return the next batch of Services. It is smaller if there are many candidate nodes."""
         size = batch_size(candidates)
         taken: list[ServiceKey] = []
         for queue in self._queues:

@@ -1,4 +1,4 @@
-"""Divides the connections of an IP among nodes. Each connection falls into a bucket."""
+"""Divides an IP's connections among nodes: each connection hashes into a bucket, and each bucket is assigned to a node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TOLERANCE: Final = 0.09
 
 
 class BucketSet(msgspec.Struct, frozen=True, gc=False):
-    """A set of buckets, with the operators of `frozenset`. Bit n of `mask` stands for bucket n."""
+    """A set of hash buckets of connections, with the operators of `frozenset`. Bit n of `mask` stands for bucket n."""
 
     mask: int = 0
 
@@ -81,7 +81,10 @@ def _assign(weights: _Weights, absent: _Weights, *, even: bool) -> Assignment:
 
 
 def _deal(masks: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: bool) -> None:
-    """Assign each bucket that is not in `masks` to the lowest-scoring node that has room, the clearest choices first."""
+    """Assign the remaining hash buckets to nodes by rendezvous hashing, and add them to each node's bit mask in `masks`.
+
+    Each goes to the lowest-scoring node that is below its limit, the clearest choices first.
+    """
     if even:
         unit = BUCKETS / sum(weights.values())
         least = {node: floor(unit * weight * (1 - TOLERANCE)) for node, weight in weights.items()}
@@ -114,7 +117,10 @@ def _deal(masks: dict[NodeName, int], weights: Mapping[NodeName, int], *, even: 
 
 
 def _scores(node: NodeName) -> list[int]:
-    """Return an exponentially distributed number for each bucket. Rounding hides the differences between math libraries."""
+    """Return a node's rendezvous hash score for each bucket, exponentially distributed.
+
+    Rounding hides the differences between math libraries.
+    """
     digest = shake_128(node.encode()).digest(4 * BUCKETS)
     numbers = struct.unpack(f"!{BUCKETS}I", digest)
     return [round(-1e6 * log((number + 1) / 2**32)) for number in numbers]

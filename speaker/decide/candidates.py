@@ -20,7 +20,7 @@ from speaker.decide.world import Service, World
 
 
 def candidates_for(service: Service, group: Group, match: Match, world: World) -> tuple[NodeName, ...]:
-    """Return the candidates for a Service, sorted by name. `match` has its L2Advertisements."""
+    """Return the nodes that take part in a Service's layer 2 election, sorted by name. `match` has its L2Advertisements."""
     eligible = election.eligible_nodes(match, service, world.cluster)
     if len(group.services) == 1:
         return eligible
@@ -40,7 +40,7 @@ def rank(
     handicaps: Handicaps,
     limit: int | None = None,
 ) -> tuple[NodeName, ...]:
-    """Order the candidates, winner first: by lowest handicap, then by highest preference score, then by hash.
+    """Sort the nodes of an election, winner first: by fewest penalty points (`handicaps`), then by preference, then by hash.
 
     With a `limit`, only the first `limit` places are certain, although more nodes may be returned.
     """
@@ -56,7 +56,7 @@ def rank(
 
 
 def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
-    """Return the candidates for a Service whose handicap is no greater than that of `node`."""
+    """Return the nodes that may announce a Service, and have no more penalty points for health or endpoints than `node`."""
     match = election.match_advertisements(service, world.cluster)
     if isinstance(match, Ineligible):
         return frozenset()

@@ -57,7 +57,7 @@ class Match(msgspec.Struct, frozen=True):
 
 
 class ClusterIndex(msgspec.Struct, frozen=True):
-    """The facts that depend on no Service, so that all elections can share them."""
+    """Precomputed lookups about nodes and L2Advertisements, which the elections of all Services share."""
 
     verdicts: Mapping[NodeName, Verdict]
     """Whether each Node and each memberlist member may announce anything at all."""
@@ -87,7 +87,7 @@ class ClusterIndex(msgspec.Struct, frozen=True):
 # A Cluster is compared by identity. Callers use the current and the previous one.
 @lru_cache(maxsize=4)
 def cluster_index(cluster: Cluster) -> ClusterIndex:
-    """Return the index of a Cluster, computed once."""
+    """Return the precomputed lookups about a cluster's nodes and L2Advertisements. The result is cached."""
     members = cluster.members or frozenset()
     names = sorted(members.union(cluster.nodes))
     verdicts = {name: _node_verdict(name, cluster) for name in names}
@@ -207,7 +207,7 @@ def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
 
 
 def valid_addresses(service: Service, cluster: Cluster) -> tuple[IPAddress, ...]:
-    """Return the IPs of a Service that has a pool_for(), without one that an edit has taken out of that pool."""
+    """Return a Service's IPs that are still in its pool. An edit of the pool may have removed one of a dual-stack pair."""
     if len(service.addresses) == 1 or service.allocated_from not in cluster.config.pools:
         return service.addresses
     assert service.allocated_from is not None

@@ -21,11 +21,11 @@ EVERY_RANGE: Final = 0
 
 
 class Evidence(msgspec.Struct, frozen=True, array_like=True):
-    """The results of a node's steering probes, as published to the other speakers.
+    """What a node publishes about its ability to forward client packets to other nodes, as tested by steering probes.
 
-    On the links of the `unproven` ranges the node's probes have failed or not passed yet.
-    On those of the `unnumbered` ranges it has found peers although it has no address. `unrouted` are the IP versions in which it
-    cannot reply to a client behind a router.
+    `unproven` are the pool ranges on whose links the probes have failed or not passed yet. On the links of the `unnumbered`
+    ranges it has found peers although it has no address. `unrouted` are the IP versions in which it cannot reply to a
+    client behind a router.
     """
 
     unproven: tuple[int, ...] = ()
@@ -62,7 +62,7 @@ def _range_id(span: AddressRange) -> int:
 
 
 def covers(ids: Collection[int], address: IPAddress, config: Config) -> bool:
-    """Return whether an IP is in one of the published ranges."""
+    """Return whether an IP is in one of the pool ranges with these IDs, as made by range_ids()."""
     if not ids:
         return False
     containing = (span for pool in config.pools.values() for span in pool.ranges if address in span)

@@ -39,7 +39,7 @@ _DEGRADED_BESIDE_TERMINATING = 0.4375
 
 
 def handicaps_of(group: Group, world: World) -> Handicaps:
-    """Return the handicap of each node that has one, from its health and its local endpoints."""
+    """Return the penalty points that rank nodes lower in an election, for poor health or unsuitable local endpoints."""
     return sharing.for_group(_handicaps, group, world)
 
 

@@ -38,7 +38,10 @@ class Check(StrEnum):
 
 
 class Rules(IntEnum):
-    """Revisions of the election. One applies only once every speaker knows it, or an IP would have two owners in a rollout."""
+    """The versions of the election algorithm.
+
+    One applies only once every speaker knows it, or two nodes would announce an IP during a rollout.
+    """
 
     FIRST = 0
     BALANCE_ACROSS_POOLS = 1
@@ -53,7 +56,7 @@ class Rules(IntEnum):
 
 
 class Steers(IntEnum):
-    """Whether a speaker's traffic steering can pass packets on. It takes a share of an IP once its first rules are loaded."""
+    """Whether a node can forward connections to other nodes: no, not until its nftables rules are loaded, or yes."""
 
     NO = 0
     LOADING = 1
@@ -82,7 +85,7 @@ class GatewayState(IntEnum):
 
 
 class Penalty(IntEnum):
-    """How unlikely a node is to serve an IP. The lowest wins."""
+    """How far a node's health lowers its rank in an election. The lowest value wins."""
 
     NONE = 0
     DEGRADED = 1
@@ -136,7 +139,7 @@ class Fault(msgspec.Struct, frozen=True, order=True, array_like=True):
 
     @property
     def reason(self) -> str:
-        """Its name in metrics, Events and lbctl."""
+        """The fault's name in metrics, Events and lbctl."""
         return "UnreliableLink" if self == UNRELIABLE_LINK else self.check.value
 
     @property
@@ -170,7 +173,10 @@ def peer_id(name: PeerName) -> int:
 
 
 class BgpRestart(Enum):
-    """What a speaker's restart means for its BGP sessions. In each state but NONE, a session that is down shows no fault."""
+    """The state of a node's BGP sessions during a speaker restart.
+
+    Except in NONE, a session that is down is no sign of a fault.
+    """
 
     NONE = auto()
     INTERRUPTED = auto()
@@ -215,12 +221,12 @@ class Restart(msgspec.Struct, frozen=True):
 
     @property
     def had_all_sessions(self) -> bool:
-        """Whether only the restart has closed BGP sessions. The node then keeps its share of the traffic."""
+        """Whether all BGP sessions were up until the speaker's restart closed them. The node then keeps getting its traffic."""
         return self.bgp in {BgpRestart.INTERRUPTED, BgpRestart.REOPENING}
 
     @property
     def opens_sessions(self) -> bool:
-        """Whether the latest speaker has yet to open one of its sessions with graceful restart."""
+        """Whether the new speaker has yet to reopen a BGP session that uses graceful restart."""
         return self.bgp in {BgpRestart.OPENING, BgpRestart.REOPENING}
 
 
@@ -327,11 +333,14 @@ IGNORED: Final[Health] = MappingProxyType({})
 
 
 def agreed_rules(health: Health) -> int:
-    """Return the newest election rules that all speakers know."""
+    """Return the newest version of the election algorithm that all speakers support."""
     return min((node_health.rules for node_health in health.values()), default=Rules.FIRST)
 
 
 def evidence_counts(health: Health) -> bool:
-    """Return whether all speakers that steer read `evidence`. Otherwise they would disagree about shares if some used it."""
+    """Return whether all speakers with traffic steering are new enough to publish probe results (`evidence`).
+
+    If only some used them, the speakers would disagree about which nodes serve an IP.
+    """
     steering = (node_health for node_health in health.values() if node_health.steers is not Steers.NO)
     return all(node_health.evidence is not None for node_health in steering)

@@ -20,7 +20,7 @@ from speaker.decide.world import NO_NODES, Service, World
 
 
 class _Rank(NamedTuple):
-    """How well a node would serve a group. The lowest is best, and earlier fields weigh more."""
+    """A sort key for how well a node would serve the Services on an IP. The lowest is best, and earlier fields weigh more."""
 
     broken: bool
     missing_count: int
@@ -32,7 +32,10 @@ class _Rank(NamedTuple):
 def keepers(
     group: Group, world: World, may_announce: Callable[[Service, NodeName], bool], is_broken: Callable[[NodeName], bool]
 ) -> frozenset[NodeName]:
-    """Return the nodes in maintenance that serve a group better than any other node does. Usually there are none."""
+    """Return the nodes that must keep announcing these Services in maintenance, because no other serves them as well.
+
+    Usually there are none.
+    """
     in_maintenance = election.cluster_index(world.cluster).in_maintenance
     services = [replace(with_transfer_endpoints(service, world), kept_by=in_maintenance) for service in group.services]
 
@@ -60,7 +63,7 @@ def keepers(
 
 
 def layer2_keepers(group: Group, world: World) -> frozenset[NodeName]:
-    """Return the nodes in maintenance that keep a group's layer 2 IPs. It is a NodeRule."""
+    """Return the nodes that must keep announcing these Services in layer 2 although they are in maintenance."""
     addresses = {address for service in group.services if service.ready for address in service.addresses}
 
     def may_announce(service: Service, node: NodeName) -> bool:

@@ -1,4 +1,4 @@
-"""Remembers results for as long as their World exists.
+"""Caches computed results for the lifetime of one cluster snapshot, a World.
 
 What is true of a shared IP is needed for each of its Services. Computing it for each would take time quadratic in their number.
 Most Services share no IP, and nothing is remembered about those, to save memory.

@@ -43,7 +43,7 @@ class Ranking(msgspec.Struct, frozen=True, gc=False):
 def rank_by_mode(
     group: Group, match: Match, candidates: tuple[NodeName, ...], world: World, handicaps: Handicaps, *, limit: int
 ) -> Ranking:
-    """Return the best `limit` candidates. `match` has the L2Advertisements."""
+    """Return the best `limit` nodes in the election mode of the L2Advertisements in `match`: compatible, spread or sticky."""
     mode = _election_mode(match, world)
     if mode is Election.COMPATIBLE:
         best = rank(group, match, candidates, world, handicaps, limit)
@@ -85,7 +85,7 @@ def _move_to_front(node: NodeName | None, ranking: tuple[NodeName, ...]) -> tupl
 
 
 def _current_holder(group: Group, world: World) -> NodeName | None:
-    """Return the node that has the group's IPs, if one is recorded.
+    """Return the node that currently announces these Services' IPs in sticky mode; None if none is recorded.
 
     It is recorded under the first IP of each Service, because the election IP can change as Services come and go.
     """
@@ -96,7 +96,7 @@ def _current_holder(group: Group, world: World) -> NodeName | None:
 
 
 def _may_keep_ip(holder: NodeName, ranking: tuple[NodeName, ...], handicaps: Handicaps) -> bool:
-    """Return whether the holder is still a candidate, and no other has a lower handicap."""
+    """Return whether the announcing node keeps a sticky IP: it is still eligible, and no other has fewer penalty points."""
     lowest_handicap = handicaps.get(ranking[0], 0)
     return holder in ranking and handicaps.get(holder, 0) <= lowest_handicap
 
@@ -130,7 +130,7 @@ def _spread_owners(world: World) -> Mapping[IPAddress, NodeName]:
 
 
 def _tied_for_first(group: Group, match: Match, candidates: tuple[NodeName, ...], world: World) -> tuple[NodeName, ...]:
-    """Return the candidates with the same handicap and preference score as the best, in election order."""
+    """Return the nodes that tie with the winner in penalty points and preference score, in election order."""
     scores = election.scores(match, world.cluster)
     handicaps = handicaps_of(group, world)
     ranking = rank(group, match, candidates, world, handicaps)

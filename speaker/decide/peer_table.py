@@ -104,7 +104,10 @@ class Routes(Enum):
 
 
 class SpeakerPhase(Enum):
-    """How far a speaker is in its life, by its own report or that of its stand-in. All speakers agree on this."""
+    """Whether a speaker is loading its nftables rules, running, or stopped for a restart.
+
+    It follows from the published health reports, so all speakers agree on it.
+    """
 
     LOADING = auto()
     """It has yet to load its traffic steering rules."""
@@ -117,7 +120,7 @@ class SpeakerPhase(Enum):
 
 
 class PeerEvent(Enum):
-    """What this speaker can observe about a node."""
+    """An event that changes another node's state in the PeerTable: a memberlist event, or the result of a host probe."""
 
     JOINED = auto()
     SUSPECTED = auto()
@@ -200,7 +203,7 @@ class Row:
 
     @property
     def is_gone(self) -> bool:
-        """Whether the speaker is known to be no member."""
+        """Whether the node's speaker has left memberlist, was declared dead, or never appeared."""
         return self.speaker in {SpeakerState.LEFT, SpeakerState.DEAD, SpeakerState.ABSENT}
 
 
@@ -255,7 +258,7 @@ class PeerTable:
             self.handle(node, PeerEvent.JOINED, now)
 
     def handle(self, node: NodeName, event: PeerEvent, now: float) -> None:
-        """Apply the transitions of an event."""
+        """Update the state of a node's speaker and host for an event, by the transition tables."""
         row = self[node]
         if event in _SIGNS_OF_LIFE and row.host is Host.SILENT and self._all_are_silent():
             for other in self.with_host(Host.SILENT):
@@ -278,7 +281,7 @@ class PeerTable:
         self._store(node, row)
 
     def back_in_touch(self, node: NodeName) -> None:
-        """Record that a member that was declared dead has sent its SpeakerInfo again (gossip/speaker_info.py)."""
+        """Record that a speaker that was declared dead has been heard from again, with its SpeakerInfo message."""
         row = self[node]
         row.out_of_touch_at = math.inf
         self._store(node, row)
@@ -317,7 +320,10 @@ class PeerTable:
                 self._remember_sessions(node, reported)
 
     def tick(self, now: float) -> bool:
-        """Apply timeouts and Pod changes; return whether may_advertise(), `crashed` or `confirmed_deaths` has changed."""
+        """Apply timeouts and changes of speaker Pods; return whether what is assumed about lost nodes has changed.
+
+        That is may_advertise(), `crashed` and `confirmed_deaths`.
+        """
         before = (self._presumed, self.crashed, self.confirmed_deaths)
         self._follow_pods(now)
         self._presume_routes(now)
@@ -353,15 +359,15 @@ class PeerTable:
         return sorted(nodes, key=lambda node: self._rows[node].out_of_touch_at)
 
     def with_host(self, *states: Host) -> list[NodeName]:
-        """Return the watched nodes whose host is in one of these states."""
+        """Return the nodes whose host probes have one of these results."""
         return [node for node, row in self._rows.items() if row.host in states]
 
     def watched(self) -> set[NodeName]:
-        """Return the nodes whose host is watched: their speaker is suspected, or went lately."""
+        """Return the nodes whose host is being probed, because their speaker is suspected or has recently gone."""
         return {node for node, row in self._rows.items() if row.host is not Host.UNWATCHED}
 
     def is_alone(self) -> bool:
-        """Return whether the probes show that this node hears no other."""
+        """Return whether this node seems to be isolated, because no other host answers its probes."""
         if self._all_are_silent():
             return True
         if self.with_host(Host.ANSWERS) or not self.with_host(Host.SILENT, Host.UNCLEAR):
@@ -369,7 +375,7 @@ class PeerTable:
         return self.members.keys() <= self.watched()
 
     def is_shutting_down(self, node: NodeName) -> bool:
-        """Return whether a speaker has gone during a shutdown, so that the power goes next.
+        """Return whether a node's speaker has stopped because its host is shutting down.
 
         One that goes during maintenance was most likely stopped by a shutdown that Kubernetes does not report.
         """
@@ -380,7 +386,7 @@ class PeerTable:
         return is_draining or self[node].announced_shutdown or self[node].went_in_maintenance
 
     def may_advertise(self, *, isolated: bool) -> frozenset[NodeName]:
-        """Return the nodes whose routes are PRESUMED although they are no members."""
+        """Return the nodes that have dropped out of memberlist, but probably still advertise BGP routes."""
         nodes = self._presumed
         if isolated:  # This node may be the one that is cut off, so the loss of the others proves nothing.
             nodes = nodes.union(self.out_of_touch())
@@ -491,7 +497,10 @@ class PeerTable:
         self.crashed = frozenset(crashed)
 
     def _forget_departed(self, now: float) -> None:
-        """Drop the rows that only say that a speaker went long ago. A DEAD one stays, because a partition may last."""
+        """Forget the nodes whose speaker left long ago.
+
+        One that was declared dead stays, because a network partition may last.
+        """
         for node, row in list(self._rows.items()):
             says_no_more = row == Row(row.speaker, gone_at=row.gone_at, announced_shutdown=row.announced_shutdown)
             if says_no_more and now >= row.gone_at + KUBERNETES_NOTICES_S:
@@ -502,14 +511,17 @@ class PeerTable:
 
 
 def phase(health: NodeHealth) -> SpeakerPhase:
-    """Return the phase of a node's speaker. Only a RUNNING one is sure to follow a change."""
+    """Return whether a node's speaker is loading its rules, running, or stopped for a restart.
+
+    Only a running speaker is sure to react when an IP moves.
+    """
     if health.restart.is_away:
         return SpeakerPhase.AWAY
     return SpeakerPhase.LOADING if health.restart.loads_rules else SpeakerPhase.RUNNING
 
 
 def routes(node: NodeName, cluster: Cluster) -> Routes:
-    """Return the state of a node's routes in the router where it is best."""
+    """Return whether any BGP router has a node's routes: live, retained by graceful restart, presumed, or none."""
     health = cluster.health.get(node)
     if health is None:
         is_member = cluster.members is None or node in cluster.members
@@ -521,7 +533,10 @@ def routes(node: NodeName, cluster: Cluster) -> Routes:
 
 
 def routes_at(router: BgpPeer, node: NodeName, cluster: Cluster) -> Routes:
-    """Return the state of a node's routes in one of its routers, by its last report. The caller checks that the node is alive."""
+    """Return whether one BGP router has a node's routes, by the node's last health report.
+
+    The caller checks that the node is alive.
+    """
     health = cluster.health.get(node)
     if health is None:
         return Routes.PRESUMED
@@ -531,7 +546,7 @@ def routes_at(router: BgpPeer, node: NodeName, cluster: Cluster) -> Routes:
 
 
 def session_facts(health: NodeHealth) -> tuple[object, ...]:
-    """Return all that routes() and routes_at() read of a node's health, to detect a change."""
+    """Return the fields of a node's health that describe its BGP sessions, so that a change can be detected."""
     return health.bgp, health.peers_down, health.restart.peers_down_before, _is_between_sessions(health)
 
 
@@ -545,7 +560,10 @@ def _retains(router: BgpPeer, node: NodeName, cluster: Cluster) -> bool:
 
 
 def _is_between_sessions(health: NodeHealth) -> bool:
-    """Return whether a node is between two speakers' sessions. If it may be shutting down, it has withdrawn its routes."""
+    """Return whether a node's BGP sessions are down only because its speaker restarts.
+
+    A node that may be shutting down does not count, because it has withdrawn its routes.
+    """
     is_draining = any(fault.check is Check.NODE_DRAINING for fault in health.faults)
     if is_draining or health.restart.stopping is Stopping.MAY_SHUT_DOWN:
         return False

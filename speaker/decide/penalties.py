@@ -36,7 +36,7 @@ def _bounds(network: Network) -> tuple[int, int]:
 
 
 def penalties(services: Iterable[Service], world: World) -> Mapping[NodeName, int]:
-    """Return the layer 2 penalty of each node that has one, summed over the IPs of Services that are elected together."""
+    """Return the election penalty of each unhealthy node, summed over the IPs of Services that are elected together."""
     if not _faulty(world.cluster) and not partial_subnets(world.cluster):
         return {}
     worst: dict[tuple[NodeName, IPAddress], Penalty] = {}
@@ -49,7 +49,7 @@ def penalties(services: Iterable[Service], world: World) -> Mapping[NodeName, in
 
 
 def merely_degraded(services: Iterable[Service], world: World) -> set[NodeName]:
-    """Return the nodes that have a penalty for these Services, but none that is worse than DEGRADED."""
+    """Return the nodes that have a health fault for these Services, but probably still forward their traffic."""
     worst: dict[NodeName, Penalty] = {}
     for node, _, penalty, _ in _findings(services, world):
         worst[node] = max(penalty, worst.get(node, penalty))
@@ -68,7 +68,7 @@ def preempt_delays(cluster: Cluster) -> Mapping[NodeName, PreemptDelay]:
 
 
 def explain(services: Iterable[Service], world: World, node: NodeName) -> str:
-    """Return why a node has a penalty."""
+    """Return a message with the faults for which a node ranks lower in the election of these Services."""
     causes = [str(cause) for penalized, _, _, cause in _findings(services, world) if penalized == node]
     return "; ".join(dict.fromkeys(causes))
 

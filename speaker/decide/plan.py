@@ -105,7 +105,7 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Outcome(msgspec.Struct, frozen=True, gc=False):
-    """The part of a Decision that differs from node to node."""
+    """The local part of an election result: whether this node announces the Service, and why."""
 
     reason: Reason
     detail: str
@@ -115,7 +115,10 @@ class _Outcome(msgspec.Struct, frozen=True, gc=False):
 
 
 def decide(service: Service, world: World) -> Decision:
-    """Decide one Service. The same inputs always give the same Decision."""
+    """Run a Service's layer 2 election, and return whether this node announces it.
+
+    The same inputs always give the same result.
+    """
     decision = _run_election(service, world)
     if decision.announce is None:
         return decision
@@ -206,7 +209,7 @@ def _second_owner_warning(service: Service, world: World) -> str:
 
 
 def _won_elsewhere(address: IPAddress, world: World) -> Mapping[IPAddress, tuple[ServiceKey, NodeName]]:
-    """Return the elections about an IP that other nodes win, by their first IP: each with a Service and the winner."""
+    """Return the Services on an IP whose election another node wins, each with that node, keyed by their first IP."""
     elections: dict[IPAddress, tuple[ServiceKey, NodeName]] = {}
     for sharer in sharing.services_at(address, world):
         winner = _run_election(sharer, world).winner
@@ -241,7 +244,7 @@ def _why_no_candidate(service: Service, group: Group, match: Match, world: World
 
 
 def _loser_outcome(service: Service, group: Group, ranking_text: str, world: World, *, demoted: bool) -> _Outcome:
-    """Explain why this node lost. It is `demoted` if its handicap is greater than the winner's."""
+    """Return the reason why this node has lost an election. `demoted` says that it has more penalty points than the winner."""
     verdict = election.eligibility(service, world.me, world)
     if isinstance(verdict, Ineligible):
         return _Outcome(verdict.reason, f"{verdict.detail}; {ranking_text}")
@@ -259,7 +262,10 @@ def _own_faults(group: Group, world: World) -> str:
 
 
 def _winner_outcome(service: Service, match: Match, ranking_text: str, world: World) -> _Outcome:
-    """Choose the interfaces. An IP is left out if no interface can announce its IP version."""
+    """Return the IPs and interfaces on which this node announces a Service that it has won.
+
+    An IP is left out if no interface can announce its IP version.
+    """
     requested = _requested_interfaces(match.advertisements, world)
     addresses = election.valid_addresses(service, world.cluster)
     versions = sorted({address.version for address in addresses})
@@ -303,7 +309,7 @@ def _interned(names: frozenset[InterfaceName]) -> frozenset[InterfaceName]:
 
 
 class Plan:
-    """The decisions in effect on this node. Only reconcile.py modifies it.
+    """This node's current layer 2 decision for each Service. Only reconcile.py modifies it.
 
     An index from IP to Services keeps updates incremental; check_invariants() verifies it.
     """

@@ -24,7 +24,7 @@ from speaker.decide.world import TrafficPolicy, World
 
 
 def limit_s(previous: Decision, election: Decision, world: World) -> float:
-    """Return for how long an IP's `previous` election may stay in effect instead of a new one; usually 0."""
+    """Return how long to postpone an IP's move to a node whose speaker is restarting; usually 0."""
     health = world.cluster.health
     owner = previous.winner
     winner = election.winner

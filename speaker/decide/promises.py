@@ -1,4 +1,4 @@
-"""What the speaker promises about time, and the durations that follow from it.
+"""The time limits that the manual guarantees, and the timeouts that are derived from them.
 
 docs/explanation/disruptions.md states the promises for users. To change one, change it here.
 """

@@ -17,7 +17,7 @@ from speaker.decide.world import Service, TrafficPolicy, World
 
 
 class Via(Enum):
-    """How the traffic is to reach the node."""
+    """The protocol by which traffic reaches a node: layer 2, BGP, or either."""
 
     LAYER2 = auto()
     """By ARP or NDP, so the node also needs the interfaces and the gateway of an L2Advertisement."""

@@ -32,7 +32,7 @@ NOT_PROVEN: Final = "no steering test has shown that the network passes its fram
 
 
 class Shares(msgspec.Struct, frozen=True):
-    """The nodes that serve an IP, each with its ready endpoints, and why the other nodes with such endpoints do not.
+    """How direct server return divides an IP's connections: the serving nodes with their weights, and why others are left out.
 
     With `by_client`, all connections of a client go to one node. `waiting` is local: this node's kube-proxy is not ready for the Service.
     """
@@ -55,16 +55,16 @@ class Shares(msgspec.Struct, frozen=True):
 
     @property
     def assignment(self) -> Assignment:
-        """The buckets of each node."""
+        """The hash buckets of connections that each node serves."""
         return buckets.assign(self.weights, self.absent, even=self.even)
 
     @property
     def ratios(self) -> dict[NodeName, float]:
-        """The part of the buckets that each node has."""
+        """The fraction of the IP's connections that each node serves."""
         return {node: len(share) / buckets.BUCKETS for node, share in self.assignment.items()}
 
     def among(self, weights: Mapping[NodeName, int]) -> Assignment:
-        """Return the buckets of each node if only these nodes served."""
+        """Return the hash buckets of connections that each node would get if only the nodes in `weights` served the IP."""
         all_nodes = {**self.absent, **self.weights}
         absent = {node: count for node, count in all_nodes.items() if node not in weights}
         return buckets.assign(weights, absent, even=self.even)
@@ -76,7 +76,7 @@ def invalid_value(service: Service) -> str:
 
 
 def obstacle(service: Service, announcer: NodeName, world: World) -> str:
-    """Return why a Service with the annotation is served by the announcing node alone; empty if it gets shares."""
+    """Return why a Service that asks for direct server return cannot use it; empty if it can."""
     if service.direct_return != "true":
         return invalid_value(service)
     if service.policy is not TrafficPolicy.LOCAL:
@@ -191,7 +191,7 @@ def _evidence(cluster: Cluster) -> Mapping[NodeName, Evidence]:
 
 
 def _is_on_link(node: NodeName, address: IPAddress, cluster: Cluster) -> bool:
-    """Return whether a node is in an IP's subnet, or has found peers without an address on a link that announces it."""
+    """Return whether a node is on an IP's layer 2 segment: it has an address in the subnet, or probes have found peers there."""
     evidence = _evidence(cluster).get(node)
     if evidence is None:
         return False

@@ -26,7 +26,7 @@ Details = TypeVarTuple("Details")
 
 
 class Group(msgspec.Struct, frozen=True, eq=False, weakref=True):
-    """Services with one election, oldest first. `first_ips` has the first IP of each."""
+    """Services that share IPs and so have one election, oldest first. `first_ips` has the first IP of each."""
 
     services: tuple[Service, ...]
     first_ips: tuple[IPAddress, ...]
@@ -47,7 +47,7 @@ def services_at(address: IPAddress, world: World) -> list[Service]:
 
 
 def linked(addresses: Iterable[IPAddress], world: World) -> dict[ServiceKey, Service]:
-    """Return the Services that have these IPs, and all that are linked to them by further IPs."""
+    """Return the Services that have these IPs, and all that share an IP with them, directly or through others."""
     found: dict[ServiceKey, Service] = {}
     seen = set(addresses)
     pending = list(seen)
@@ -78,12 +78,12 @@ def all_speakers_group_by_any_ip(world: World) -> bool:
 
 @lru_cache(maxsize=4)  # A Cluster is compared by identity.
 def rules_in_effect(cluster: Cluster) -> int:
-    """Return the newest Rules that all speakers know."""
+    """Return the newest version of the election algorithm that all speakers support."""
     return agreed_rules(cluster.health)
 
 
 def linked_group(service: Service, world: World) -> Group:
-    """Return a Service with all that are linked to it by any IP."""
+    """Return a Service together with all that share an IP with it, directly or through others."""
     if not is_shared(service, world):
         return Group((service,), service.addresses[:1])
     groups: dict[ServiceKey, Group] = memo.table(linked_group, world)
@@ -97,7 +97,10 @@ def linked_group(service: Service, world: World) -> Group:
 
 
 def group_of(service: Service, world: World) -> Group:
-    """Return the group of a Service's layer 2 election. Beside older speakers, that can be only a part of its linked_group()."""
+    """Return the Services that are elected together with this one in layer 2, because they share IPs.
+
+    While older speakers run, that can be only a part of its linked_group().
+    """
     group = linked_group(service, world)
     if len(group.first_ips) <= 1 or all_speakers_group_by_any_ip(world):
         return group
@@ -142,7 +145,7 @@ def _interned(nodes: frozenset[NodeName]) -> frozenset[NodeName]:
 
 
 def layer2_nodes(group: Group, world: World) -> frozenset[NodeName]:
-    """Return the nodes that serve a group of Services best in layer 2. It is a NodeRule.
+    """Return the nodes that can announce the most of these IP-sharing Services in layer 2.
 
     Older speakers accept only a node that serves all Services with a candidate. Without one they announce nothing, so Services
     that allow different Pods need not wait for the new rules.

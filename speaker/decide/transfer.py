@@ -21,7 +21,7 @@ from speaker.decide.world import Service, TrafficPolicy, World
 
 
 def with_transfer_endpoints(service: Service, world: World) -> Service:
-    """Return the Service with the endpoints that count during its transfer; unchanged if it is not part of one."""
+    """Return the Service with the endpoints that count while `lbctl handover` moves its IP between Services; else unchanged."""
     pair = _pair(service, world)
     if pair is None:
         return service
@@ -33,7 +33,7 @@ def with_transfer_endpoints(service: Service, world: World) -> Service:
 
 
 def _pair(service: Service, world: World) -> tuple[Service, Service] | None:
-    """Return the source and target of the transfer that this Service is part of, or None."""
+    """Return the source and the target Service of the `lbctl handover` that involves this Service, or None."""
     if _is_source(service):
         assert service.transfer is not None
         target = world.services.get(service.transfer.other)
@@ -57,7 +57,7 @@ def _sources_by_target(address: IPAddress, world: World) -> Mapping[ServiceKey, 
 
 
 def _target_of(service: Service) -> ServiceKey | None:
-    """Return the Service to which this one transfers its IPs, if any."""
+    """Return the Service to which `lbctl handover` is moving this one's IPs, if any."""
     if service.transfer is None or not _is_source(service):
         return None
     return service.transfer.other
@@ -68,7 +68,7 @@ def _is_source(service: Service) -> bool:
 
 
 def _nodes(source: Service, target: Service) -> frozenset[NodeName] | None:
-    """Return the nodes where a connection finds an endpoint whichever Service it goes to; None for all nodes."""
+    """Return the nodes that can serve both Services of an `lbctl handover`; None if any node can."""
     places = [frozenset(one.ready_nodes) for one in (source, target) if one.policy is TrafficPolicy.LOCAL]
     if not places:
         return None

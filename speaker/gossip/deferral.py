@@ -27,11 +27,11 @@ class Deferral:
         """A message, if the loss of this node's address is why speakers are `unreached`; otherwise empty."""
 
     def expect(self, nodes: frozenset[NodeName]) -> None:
-        """Add speakers that should become members."""
+        """Add nodes whose speakers this one should find in the memberlist cluster."""
         self.still_to_join |= nodes
 
     def update(self, members: frozenset[NodeName], nodes_with_pods: frozenset[NodeName], *, other_key_seen: bool) -> bool:
-        """Recompute `unreached`, and return whether it has changed."""
+        """Recompute the running speakers that this one could not join, and return whether they have changed."""
         self.still_to_join -= members
         unreached = self.still_to_join & nodes_with_pods
         # A dead node's Pod stays listed, and deferring to it would delay every failover. So a minority

@@ -74,14 +74,17 @@ class Joiner:
         self.reset()
 
     def reset(self) -> None:
-        """Forget all join attempts, because memberlist starts or restarts. `released` and `deferral` stay."""
+        """Forget all join attempts, because memberlist starts or restarts.
+
+        Whether this speaker may announce does not change.
+        """
         self.join_state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed_pods: Mapping[IPAddress, NodeName] | None = None
         self._last_members_event = MembersChanged(frozenset())
         self._logged_seeds.clear()
 
     def sync(self, agent: Agent, group: asyncio.TaskGroup) -> None:
-        """Feed changes to the state machine and carry out its effects."""
+        """Update the join state from the members and the speaker Pods, and start the join attempts that are due."""
         now = asyncio.get_running_loop().time()
         effects = self._sync_members(now)
         effects += self._sync_pods(now)

@@ -58,7 +58,7 @@ class PodsListed(msgspec.Struct, frozen=True):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """The names of all members, our own included. The cluster is `forming` while none of them announces.
+    """Event: the memberlist members, this one included, have changed. The cluster is `forming` while none of them announces.
 
     In a majority, only the speakers that `search` contact Pods that are no members, so that a dead node is not called by all.
     """
@@ -79,7 +79,7 @@ Event = PodsListed | MembersChanged | JoinEnded
 
 
 class ReleaseCause(StrEnum):
-    """Why the speaker may announce now."""
+    """Why a starting speaker may begin to announce: it has joined the others, is alone, or got no answer."""
 
     JOINED = "joined"
     ALONE = "alone"
@@ -135,7 +135,7 @@ class JoinState:
 
     @property
     def join_wait(self) -> str:
-        """Why nothing may be announced yet; empty once released."""
+        """Why this starting speaker must not announce IPs yet; empty once it may."""
         if self._released:
             return ""
         if self._others is None:
@@ -152,7 +152,7 @@ class JoinState:
         return bool(self._in_flight) or self._next_batch_at is not None
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Handle an event; return its effects."""
+        """Process a change of the speaker Pods or members, or a finished join attempt; return the actions that are now due."""
         effects: list[Effect] = []
         match event:
             case PodsListed():
@@ -223,7 +223,7 @@ class JoinState:
             self._next_batch_at = None
 
     def _next_batch(self, now: float) -> list[Effect]:
-        """Contact a few Pods that were not contacted in this round."""
+        """Return join attempts for a few speaker Pods that have not been tried in this round."""
         left = [address for address in self._missing() if address not in self._contacted]
         free_sockets = max(0, IN_FLIGHT_MAX - len(self._in_flight))
         room = min(SEEDS, free_sockets)
@@ -268,8 +268,9 @@ class JoinState:
             self._next_round_at = now  # A new Pod is contacted at once.
 
     def _catch_up(self, names: frozenset[NodeName]) -> list[Effect]:
-        """After an isolation, ask the first member that returns for all others. Some may have started meanwhile.
+        """After a network partition, return a join through the first member that is back, to learn of all others.
 
+        Some may have started meanwhile.
         A member can return by a mere ping, and the watch on the Pods may resume much later.
         """
         was_alone = self._has_lost and len(self._members) == 1
@@ -296,7 +297,7 @@ class JoinState:
             self._next_round_at = now + LOST_RETRY_S
 
     def _recently_lost(self, now: float) -> bool:
-        """Return whether a listed Pod was recently a member."""
+        """Return whether a speaker whose Pod still exists has recently dropped out of memberlist."""
         pods = self._others or {}
         loss_times = (self._lost_at[node] for node in pods.values() if node in self._lost_at)
         return any(now - lost_at <= LOST_FOR_S for lost_at in loss_times)
@@ -316,7 +317,7 @@ class JoinState:
         return RETRY_S if self._answered_at is None else REJOIN_S
 
     def _missing(self) -> list[IPAddress]:
-        """Return the listed Pods that are neither members nor being contacted."""
+        """Return the speaker Pods that are neither in memberlist nor being contacted."""
         left_to_others = self._released and not self._search and self._is_majority()
         if left_to_others:
             return []

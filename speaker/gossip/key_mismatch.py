@@ -16,7 +16,7 @@ REMEDY = "mount the same Secret in all speakers (key secretkey, --ml-secret-key-
 
 
 class KeyMismatches:
-    """The listed speakers without a common key."""
+    """Tracks the running speakers that share no memberlist encryption key with this one."""
 
     def __init__(self, me: NodeName) -> None:
         self._me = me
@@ -26,7 +26,7 @@ class KeyMismatches:
 
     @property
     def count(self) -> int:
-        """The number of such speakers."""
+        """The number of speakers that share no encryption key with this one."""
         return len(self._nodes)
 
     def refused(self, address: IPAddress) -> None:
@@ -47,7 +47,10 @@ class KeyMismatches:
         self._nodes = {address: node for address, node in self._nodes.items() if others.get(address) == node}
 
     def minority(self, members: AbstractSet[NodeName]) -> frozenset[NodeName]:
-        """Return the nodes to warn about: the smaller side, so that both sides agree. A speaker on that side names only itself."""
+        """Return the nodes to warn about for having the wrong memberlist key: the smaller side, so that both sides agree.
+
+        A speaker on that side names only itself.
+        """
         mismatched = frozenset(self._nodes.values())
         if not mismatched:
             return mismatched
@@ -56,7 +59,10 @@ class KeyMismatches:
         return mismatched if ours_is_larger else frozenset({self._me})
 
     def take_unreported(self, members: AbstractSet[NodeName]) -> tuple[NodeName, ...]:
-        """Return the nodes that have not been reported yet. Call it when no join attempt is running."""
+        """Return the nodes with the wrong memberlist key that have not been reported yet.
+
+        Call it when no join attempt is running.
+        """
         minority = self.minority(members)
         unreported = minority - self._reported
         self._reported = minority
@@ -64,7 +70,7 @@ class KeyMismatches:
 
 
 def mismatch_message(node: NodeName) -> str:
-    """Return the warning about a node, with the remedy."""
+    """Return the warning that a node's speaker has another memberlist key, with the remedy."""
     return (
         f"the speaker on node {node} shares no memberlist key with the others, so two nodes may announce the same IP; {REMEDY}"
     )

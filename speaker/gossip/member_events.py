@@ -1,4 +1,4 @@
-"""Translates memberlist's events for the table of peers. Pure."""
+"""Applies memberlist's events to the PeerTable, which has the state of each other node. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from speaker.decide.peer_table import PeerEvent, PeerTable
 
 
 def record(event: effects.MemberEvent, peers: PeerTable, now: float) -> bool:
-    """Enter an event into the table; return whether its `names` or `all_ours` has changed."""
+    """Apply a memberlist event to the PeerTable; return whether the members have changed, or whether all run metallb-py."""
     before = (len(peers.members), peers.all_ours)
     match event:
         case effects.Joined(member=member) | effects.Updated(member=member):

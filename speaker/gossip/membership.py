@@ -80,7 +80,7 @@ def agent_config(settings: MemberlistSettings, me: NodeName) -> Config:
 
 
 class _AddressChangedError(Exception):
-    """Ends an agent and its tasks, so that another can bind the new address."""
+    """Raised to restart the memberlist agent on the node's new address."""
 
 
 class NoMembership:
@@ -168,7 +168,7 @@ class Membership:
 
     @property
     def speakers(self) -> Speakers:
-        """The current snapshot; the same object as before if nothing has changed."""
+        """The current snapshot of the memberlist cluster; the same object as before if nothing has changed."""
         previous = self._speakers
         deferral = self._joiner.deferral
         is_rejoining = self._joiner.released and self._joiner.join_state.join_wait
@@ -202,7 +202,7 @@ class Membership:
 
     @property
     def _profile(self) -> str:
-        """The profile in effect; empty with fixed timings."""
+        """The name of the set of memberlist timings in effect; empty if the timings are fixed."""
         return self._config.profile if self._agent is None else self._agent.profile
 
     @property
@@ -257,7 +257,10 @@ class Membership:
             self._partition.handle(CarrierChanged(carrier))
 
     def set_address(self, address: OwnAddress) -> None:
-        """Record which address to use. With an advertise address, the user has chosen how peers reach this node."""
+        """Set the node address that memberlist should bind to.
+
+        It is ignored if the user has configured an advertise address.
+        """
         if address == self._address or self._config.advertise_address is not None:
             return
         if address.address != self._address.address:
@@ -460,7 +463,7 @@ class Membership:
             self.send(effects.Endpoint(member.address, member.port), payload, reliably=reliably)
 
     def send_info(self, node: NodeName) -> None:
-        """Send this speaker's SpeakerInfo to a member that may have missed its broadcast."""
+        """Send this speaker's MAC addresses and lost members (SpeakerInfo) to a member that may have missed their broadcast."""
         self.send_to_node(node, self._local_info.encoded)
 
     def set_meta(self, meta: bytes) -> None:
@@ -474,7 +477,7 @@ class Membership:
             self._agent.update_meta(self._config.meta)
 
     def _on_user_data(self, data: bytes) -> None:
-        """Handle another speaker's user messages: its SpeakerInfo, or sticky table entries."""
+        """Store what another speaker has gossiped: its MAC addresses and lost members, or the current nodes of sticky IPs."""
         if self._joiner.join_state.join_wait:
             self._wake.set()
         for line in data.splitlines():

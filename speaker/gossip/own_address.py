@@ -15,7 +15,10 @@ from speaker.decide.world import Link, World
 
 
 class OwnAddress(msgspec.Struct, frozen=True):
-    """`lost` says why the other speakers may be unable to reach `address` while clients still reach this node; normally empty."""
+    """The address for memberlist to use.
+
+    `lost` says why other speakers may be unable to reach it while clients still reach this node; normally empty.
+    """
 
     address: IPAddress
     lost: str = ""
@@ -24,7 +27,10 @@ class OwnAddress(msgspec.Struct, frozen=True):
 def own_address(
     configured: IPAddress, world: World, links: Sequence[Link], addresses: Mapping[InterfaceName, Sequence[InterfaceAddress]]
 ) -> OwnAddress:
-    """Return the configured address, unless it is unusable and the Node has another in its place. `links` are all interfaces."""
+    """Return the address for memberlist: the configured one, unless it is unusable and the Node has another in its place.
+
+    `links` are all interfaces.
+    """
 
     def has_address(link: Link, address: IPAddress) -> bool:
         return any(assigned.ip == address for assigned in addresses.get(link.name, ()))

@@ -127,7 +127,7 @@ class PartitionGuard:
         return any(at > self._began_at - UNRELATED_DEATH_S for at in died_at)
 
     def handle(self, event: Event, now: float) -> list[ReadNode]:
-        """Handle an event; return its effects."""
+        """Update the partition state for an event; return a request to read this speaker's Node if one is due."""
         match event:
             case IsolationBegan():
                 self._begin(event, now)

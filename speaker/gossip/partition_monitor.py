@@ -17,7 +17,10 @@ NODE_READ_LIMIT_S = 3.0
 
 
 class PartitionMonitor:
-    """Runs a PartitionGuard. `read` returns an empty string on success, otherwise the error."""
+    """Checks during a suspected network partition whether this node still reaches the API server.
+
+    `read` reads its Node, and returns the error or an empty string.
+    """
 
     def __init__(self, read: Callable[[], Awaitable[str]], dirty: asyncio.Event, log: Logger) -> None:
         self._read = read
@@ -29,11 +32,11 @@ class PartitionMonitor:
         self._timer = Timer(self._tick)
 
     def handle(self, event: Event) -> None:
-        """Pass an event to the guard."""
+        """Pass a membership or carrier event to the partition state machine, and carry out its effects."""
         self._perform(self.guard.handle(event, asyncio.get_running_loop().time()))
 
     async def run(self) -> None:
-        """Read the Node whenever the guard asks for it, until cancelled."""
+        """Read this speaker's Node from the API server whenever a suspected partition requires it, until cancelled."""
         while True:
             await self._read_due.wait()
             self._read_due.clear()

@@ -106,12 +106,15 @@ class SpeakerInfos:
         """The MAC addresses that each speaker announces with. Replaced, never mutated."""
 
     def left(self, node: NodeName) -> None:
-        """Record that a member has left. Its next process may start with a lower number, if the clock was set back."""
+        """Reset the message sequence number of a member that has left.
+
+        Its next process may start lower, if the clock was set back.
+        """
         if node in self._infos:
             self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
 
     def learn(self, data: bytes) -> bool:
-        """Store a member's SpeakerInfo; return whether the member announces, and may lack this speaker's latest."""
+        """Store a member's SpeakerInfo message; return whether to resend ours, because that member announces and may lack it."""
         info = decode(data)
         if info is None or info.node not in self._peers.names:
             return False
@@ -138,7 +141,10 @@ class SpeakerInfos:
 
 
 class LocalInfo:
-    """This speaker's encoded SpeakerInfo. `number` must be higher than any that an earlier process used."""
+    """This speaker's outgoing SpeakerInfo message.
+
+    Its sequence `number` must be higher than any that an earlier process used.
+    """
 
     def __init__(self, me: NodeName, number: int) -> None:
         self._me = me
@@ -151,7 +157,7 @@ class LocalInfo:
         self._published = ()
 
     def update(self, macs: Collection[bytes], lost: Sequence[NodeName], *, announcing: bool) -> bool:
-        """Set the content; return whether it needs to be broadcast."""
+        """Set this speaker's MAC addresses, lost members and announcing flag; return whether they changed and need a broadcast."""
         content = (macs, announcing, lost)
         if content == self._published:
             return False

@@ -36,7 +36,10 @@ class _HoldersMessage(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.met
 
 
 class StickyTable:
-    """The holder of each IP. `holders` is replaced, never mutated. Times are seconds on a monotonic clock."""
+    """The gossiped record of which node announces each IP in sticky election mode.
+
+    `holders` is replaced, never mutated. Times are seconds on a monotonic clock.
+    """
 
     def __init__(self, me: NodeName) -> None:
         self.me = me
@@ -56,7 +59,7 @@ class StickyTable:
         return [msgspec.json.encode(_HoldersMessage({self.me: dict(batch)})) for batch in batches]
 
     def table(self) -> bytes:
-        """Return the whole table for a push/pull; empty if it has no entries."""
+        """Return the announcing nodes of all sticky IPs, encoded for memberlist's state exchange; empty if there are none."""
         by_node: dict[str, dict[str, int]] = {}
         for address, node in self.holders.items():
             counts = by_node.setdefault(node, {})
@@ -64,7 +67,10 @@ class StickyTable:
         return msgspec.json.encode(_HoldersMessage(by_node)) if by_node else b""
 
     def learn(self, data: bytes) -> bool:
-        """Merge another speaker's entries; return whether anything changed. Other messages are ignored."""
+        """Merge another speaker's record of which nodes announce sticky IPs; return whether anything changed.
+
+        Other messages are ignored.
+        """
         updates: dict[IPAddress, NodeName] = {}
         for address, node, taken in _entries(data):
             holder = updates.get(address, self.holders.get(address))
@@ -76,20 +82,20 @@ class StickyTable:
         return bool(updates)
 
     def _supersedes(self, address: IPAddress, node: NodeName, taken: int, holder: NodeName) -> bool:
-        """Return whether an entry wins against the known one: by its count, or else as in an election."""
+        """Return whether a received record of a sticky IP's node replaces the known one: by takeover count, then by election hash."""
         if taken != self._taken[address]:
             return taken > self._taken[address]
         return _rank(node, address) < _rank(holder, address)
 
     def prefer(self, address: IPAddress, now: float, *, me: bool) -> None:
-        """Record whether this node is currently preferred to the holder of an IP."""
+        """Record whether the L2Advertisements prefer this node to the one that announces a sticky IP."""
         if me:
             self._since.setdefault(address, now)
         else:
             self._since.pop(address, None)
 
     def settled(self, now: float) -> Sequence[IPAddress]:
-        """Return the IPs that this node should take now, because it has been preferred for long enough."""
+        """Return the sticky IPs that this node should take over now, because it has been their preferred node for long enough."""
         due = []
         for address, since in self._since.items():
             if now - since < SETTLED_S:
@@ -100,7 +106,7 @@ class StickyTable:
         return due
 
     def wake_at(self) -> float | None:
-        """Return when settled() next has a result."""
+        """Return when this node is next due to take over a sticky IP as its preferred node; None if never."""
         first = next(iter(self._since.values()), None)
         return None if first is None else first + SETTLED_S
 

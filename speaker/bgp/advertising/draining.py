@@ -31,7 +31,7 @@ def withdrawals(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals
 
 
 def _while_unhealthy(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
-    """Withdraw from each router to which a healthier node can advertise the Service."""
+    """Return the peers from which this unhealthy node withdraws a Service, because a healthier node can advertise it there."""
     own_health = cluster.health.get(me)
     if own_health is None or not own_health.faults:
         return {}
@@ -69,7 +69,7 @@ def _is_broken(health: NodeHealth, service: Service) -> bool:
 
 
 def _while_terminating(service: Service, cluster: Cluster, me: NodeName) -> Withdrawals:
-    """Withdraw from each router to which a node with a ready endpoint can advertise the Service."""
+    """Return the peers from which to withdraw a Service whose local endpoints terminate, because another node can take over."""
     # With `externalTrafficPolicy: Local`, a node is "leaving" if all its endpoints are terminating,
     # unless the Service has opted out.
     if me not in service.leaving_nodes:

@@ -1,4 +1,4 @@
-"""Merges the offers of all Services into one route per prefix and session (Peering). No I/O.
+"""Merges the prefixes and attributes that all Services ask for into one route per prefix and BGP session. No I/O.
 
 An offer is a prefix with the attributes of one BGPAdvertisement (routes.py). With aggregationLength 24,
 Services on 10.0.0.1 and 10.0.0.2 both offer 10.0.0.0/24, and that route lasts until both are gone.
@@ -18,7 +18,7 @@ from speaker.bgp.peers.neighbors import Peering, PeeringSet
 
 
 def _route(prefix: Prefix, offer_counts: Mapping[Offer, int], peering: Peering) -> Route | None:
-    """Merge all offers of a prefix into the route for one session; None if the session gets none.
+    """Return one BGP session's route to a prefix, with the attributes of all its BGPAdvertisements merged; None if it gets none.
 
     `offer_counts` maps each offer to the number of Services that make it.
     """
@@ -66,7 +66,7 @@ class RouteTable:
 
     @property
     def decisions(self) -> Mapping[ServiceKey, BgpDecision]:
-        """The current decisions."""
+        """The current BGP decision for each Service."""
         return self._decisions
 
     @property
@@ -79,7 +79,7 @@ class RouteTable:
         return {peering.neighbor.key: self._routes[peering.peer] for peering in self._peering_set.peerings}
 
     def set_peerings(self, peering_set: PeeringSet) -> None:
-        """Replace the set of sessions."""
+        """Replace the set of BGP sessions, and compute the routes of the new and changed ones."""
         before = {peering.peer: peering for peering in self._peering_set.peerings}
         routes = {}
         for peering in peering_set.peerings:
@@ -97,7 +97,7 @@ class RouteTable:
                 yield prefix, route
 
     def adopt(self, decision: BgpDecision) -> frozenset[PeerName]:
-        """Store a decision; return the peers whose routes changed."""
+        """Store a Service's BGP decision; return the peers whose routes changed."""
         before = self._decisions.get(decision.service)
         self._decisions[decision.service] = decision
         return self._replace_offers(before, decision)
@@ -173,12 +173,12 @@ class RouteTable:
         return [peer for peer, routes in self._routes.items() if prefix in routes]
 
     def verdicts(self, service: ServiceKey) -> tuple[PeerVerdict, ...]:
-        """Return a Service's verdict for each peer; empty if the Service has not been decided."""
+        """Return, for each peer, the prefixes of a Service that it gets or why it gets none; empty for an undecided Service."""
         decision = self._decisions.get(service)
         return () if decision is None else peer_verdicts(decision, self._peering_set)
 
     def check_invariants(self) -> None:
-        """Assert that the counts and the routes match the decisions."""
+        """Assert that the reference counts and the routes match the Services' decisions."""
         counts: dict[Prefix, dict[Offer, int]] = {}
         for key, decision in self._decisions.items():
             assert key == decision.service, f"decision about {decision.service} is kept under {key}"

@@ -56,7 +56,7 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 class BgpDecision(msgspec.Struct, frozen=True):
-    """The decision for one Service on this node, whichever sessions exist. Without offers, `reason` and `detail` say why.
+    """The prefixes (`offers`) that this node should advertise for one Service, or else the `reason` and `detail` why not.
 
     With offers, `reason` is normally BGP_OFFERED. But admission/routes.py may delay a withdrawal:
     it then keeps the old offers, and puts the cause of the delay into `reason` and `detail`.
@@ -75,11 +75,11 @@ class BgpDecision(msgspec.Struct, frozen=True):
 
     @property
     def withdrawal_delayed(self) -> bool:
-        """Whether the offers remain only because their withdrawal is delayed."""
+        """Whether the Service is still advertised only because its withdrawal is delayed."""
         return bool(self.offers) and self.reason is not Reason.BGP_OFFERED
 
     def reaches(self, peer: PeerName) -> bool:
-        """Return whether any offer is for this peer."""
+        """Return whether any of the Service's prefixes is meant for this peer."""
         return any(offer.is_for(peer) for offer in self.offers)
 
     def advertises(self, addresses: Sequence[IPAddress]) -> bool:
@@ -93,7 +93,7 @@ class BgpDecision(msgspec.Struct, frozen=True):
 
 
 def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
-    """Decide one Service from a snapshot of the cluster. Deterministic."""
+    """Return the prefixes and attributes that this node should advertise for a Service. Deterministic."""
     advertisements = applicable_advertisements(service, cluster, me)
     if isinstance(advertisements, Ineligible):
         rejection = advertisements
@@ -174,7 +174,7 @@ def _prefix(advertisement: BgpAdvertisement, address: IPAddress) -> Prefix:
 
 
 def filter_reason(offer: Offer, peering: Peering) -> Reason | None:
-    """Return why an offer is not advertised to a peer; None if it is."""
+    """Return why a prefix is not advertised over a BGP session; None if it is."""
     family = Family.of(offer.prefix)
     if not offer.is_for(peering.peer):
         return Reason.PEER_NOT_LISTED

@@ -86,7 +86,7 @@ def _limited_by(choice: GroupChoice, service: Service) -> Service:
 
 
 def better_crashed_node(service: Service, world: World) -> NodeName | None:
-    """Return a node that serves the group better than this one, and whose routes outlive its crashed speaker.
+    """Return a node that serves more Services on this IP, and whose routes a router retains after its speaker's crash.
 
     Nobody can ask whether it has advertised the IP. So this is a reason to add no route, but none to withdraw one.
     """
@@ -132,7 +132,7 @@ def _leaving_nodes(group: Group, _world: World) -> frozenset[NodeName]:
 
 
 def _keepers(group: Group, world: World) -> frozenset[NodeName]:
-    """Return the nodes that go on advertising the group although they are in maintenance."""
+    """Return the nodes that must keep advertising these Services over BGP although they are in maintenance."""
     may_advertise = partial(_may_advertise, world.cluster)
     is_broken = partial(_is_broken, world, group)
     return maintenance.keepers(group, world, may_advertise, is_broken)

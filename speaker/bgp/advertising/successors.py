@@ -62,7 +62,7 @@ def others_may_advertise(service: Service, world: World) -> bool:
 def awaited(
     service: Service, before: BgpDecision, after: BgpDecision, world: World, advertisers: Advertisers
 ) -> NodeName | None:
-    """Return the successor to wait for before the decision `after` replaces `before`.
+    """Return the node that must start advertising a Service before this node withdraws its route, as `after` demands.
 
     Return None if no router would be left without a route, or if there is no successor.
     It is called only for Local Services, so successors are nodes with an endpoint.

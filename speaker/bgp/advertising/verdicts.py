@@ -26,7 +26,10 @@ class PeerVerdict(msgspec.Struct, frozen=True):
 
 
 def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[PeerVerdict, ...]:
-    """Return a Service's verdict for each peer, sorted by name, including peers without a session on this node."""
+    """Return, for each BGPPeer by name, the prefixes of a Service that it gets or why it gets none.
+
+    Peers without a session on this node are included.
+    """
     verdicts = [_verdict_with_session(decision, peering) for peering in peering_set.peerings]
     verdicts += [_verdict_for_peer_elsewhere(decision, peer) for peer in peering_set.elsewhere]
     for problem in peering_set.problems:
@@ -36,14 +39,17 @@ def peer_verdicts(decision: BgpDecision, peering_set: PeeringSet) -> tuple[PeerV
 
 
 def _verdict_for_peer_elsewhere(decision: BgpDecision, peer: PeerName) -> PeerVerdict:
-    """Return the verdict for a peer that selects only other nodes."""
+    """Explain why a BGPPeer whose nodeSelectors exclude this node gets no route for a Service."""
     if not decision.offers:
         return PeerVerdict(peer, (), decision.reason, decision.detail)
     return PeerVerdict(peer, (), Reason.PEER_ELSEWHERE, f"the nodeSelectors of BGPPeer {peer} do not match this node")
 
 
 def _verdict_for_refused_peer(decision: BgpDecision, error: Problem) -> PeerVerdict:
-    """Return the verdict for a peer with an error. The error is the reason only if the peer is offered a route."""
+    """Explain why an invalid BGPPeer gets no route for a Service.
+
+    Its error is the reason only if it would otherwise get one.
+    """
     peer = PeerName(error.object.name)
     if not decision.offers:
         return PeerVerdict(peer, (), decision.reason, decision.detail)
@@ -53,7 +59,7 @@ def _verdict_for_refused_peer(decision: BgpDecision, error: Problem) -> PeerVerd
 
 
 def _verdict_with_session(decision: BgpDecision, peering: Peering) -> PeerVerdict:
-    """Return the verdict for a peer that has a session on this node."""
+    """Return the prefixes of a Service that a BGP session of this node carries, or why it carries none."""
     withdrawal = decision.withdrawn.get(peering.peer)
     if withdrawal is not None:
         return PeerVerdict(peering.peer, (), withdrawal.reason, withdrawal.detail)

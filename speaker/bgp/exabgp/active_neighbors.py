@@ -33,11 +33,11 @@ class ActiveNeighbors:
         return tuple(neighbor for neighbor in self._wanted if neighbor.key not in excluded)
 
     def want(self, neighbors: Iterable[Neighbor]) -> None:
-        """Replace the neighbors."""
+        """Set the BGP neighbors that should be configured."""
         self._wanted = tuple(neighbors)
 
     def block(self, keys: Collection[NeighborKey]) -> None:
-        """Block exactly these BGP sessions."""
+        """Set the BGP sessions to keep down because BFD has failed."""
         self.blocked = frozenset(keys)
         self._awaiting_removal |= self.blocked & self._loaded
 

@@ -42,7 +42,7 @@ class StateChange(msgspec.Struct, frozen=True):
 
 
 class Negotiated(msgspec.Struct, frozen=True):
-    """The result of the negotiation. Hold time in seconds, 0 for none."""
+    """ExaBGP's event with a session's negotiated address families and hold time, in seconds or 0 for none."""
 
     key: NeighborKey
     families: frozenset[Family]
@@ -82,7 +82,7 @@ Message = Ack | StateChange | Negotiated | PeerOpen | PeerNotification | Refresh
 
 
 def select(key: NeighborKey) -> str:
-    """Return the selector of one session in a command."""
+    """Return the `neighbor ...` prefix that addresses an ExaBGP command to one session."""
     local = "" if key.local is None else f" local-ip {key.local}"
     return f"neighbor {key.peer}{local} local-as {key.local_as} router-id {key.router_id}"
 
@@ -160,7 +160,7 @@ _decoder = msgspec.json.Decoder()
 
 
 def decode(line: str) -> Message:
-    """Decode one line, given without its newline."""
+    """Parse one line of ExaBGP's output, without its newline, into an acknowledgement, an event or plain text."""
     match line:
         case "done":
             return Ack(done=True)

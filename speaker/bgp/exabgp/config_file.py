@@ -20,7 +20,7 @@ PROCESS: Final = "speaker"
 
 
 def check(neighbors: Sequence[Neighbor]) -> dict[str, Finding]:
-    """Return a finding, by name, for each neighbor that ExaBGP cannot tell from an earlier one."""
+    """Return an error, by name, for each neighbor whose session ExaBGP could not distinguish from an earlier one's."""
     problems: dict[str, Finding] = {}
     names_by_key: dict[object, str] = {}
     for neighbor in neighbors:
@@ -34,7 +34,7 @@ def check(neighbors: Sequence[Neighbor]) -> dict[str, Finding]:
 
 
 def render(neighbors: Iterable[Neighbor], *, run: str, generation: int) -> str:
-    """Return the text of the file.
+    """Return the text of ExaBGP's configuration file for these neighbors.
 
     `run` is the command line of the API helper (exabgp_relay.py).
     `generation` numbers this version of the file, so that the supervisor can see when it is loaded.
@@ -55,7 +55,7 @@ def _order(neighbor: Neighbor) -> tuple[int, int, str]:
 
 
 def generation_tag(generation: int) -> str:
-    """Return the text that `show neighbor configuration` contains once this generation is loaded."""
+    """Return the marker by which `show neighbor configuration` shows that this version of the file is loaded."""
     return f"g={generation}/"
 
 

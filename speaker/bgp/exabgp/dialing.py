@@ -209,7 +209,7 @@ class DialingPeer(Peer):  # type: ignore[misc]  # ExaBGP has no type annotations
 
 
 def _router(neighbor: Any) -> tuple[str, ...]:
-    """Return what tells a neighbor from the others. ExaBGP's name() does not suit: it changes with a discovered source address."""
+    """Return a stable key for a neighbor. ExaBGP's name() does not suit: it changes with a discovered source address."""
     return tuple(str(neighbor[field]) for field in ("peer-address", "source-interface", "connect", "router-id"))
 
 

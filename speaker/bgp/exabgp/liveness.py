@@ -29,7 +29,9 @@ _TCP_INFO: Final = struct.Struct("=2xB49xII")
 
 
 class Liveness:
-    """Watches one connection, which is in one of three states. Any segment from the router returns it to the first.
+    """Detects whether one BGP TCP connection is dead.
+
+    It is in one of three states, and any segment from the router returns it to the first.
 
         alive       the router was heard within SUSPECT_AFTER_S
         suspect     the router is silent, and a test connection is being opened

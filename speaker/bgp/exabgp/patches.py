@@ -185,7 +185,10 @@ def report_counters(_api: API, reactor: Any, service: str, *_: object) -> bool:
 
 
 def wait_for_go() -> None:
-    """Wait for spawner.py's GO, which brings a new standard error; exit if none comes."""
+    """Block this preloaded ExaBGP process until the spawner tells it to start, and exit if it never does.
+
+    The message, GO, brings a new standard error.
+    """
     descriptors: list[int] = []
     with socket.socket(fileno=os.dup(0)) as spawner, contextlib.suppress(TimeoutError):
         spawner.settimeout(UNUSED_MAX_S)

@@ -145,8 +145,9 @@ class ExaBgpSessions:
         graceful_until: float | None = None,
         complete: bool = True,
     ) -> list[Effect]:
-        """Replace the neighbors and their routes; `complete` says that all initial routes are among them.
+        """Set the desired neighbors and routes, and return the ExaBGP commands to send.
 
+        `complete` says that all initial routes are among them.
         A caller that edits its route tables in place can list the changed prefixes in `touched`, so
         that only those are compared. Until `graceful_until`, the routes that this call removes are
         tagged GRACEFUL_SHUTDOWN instead of withdrawn.
@@ -215,7 +216,7 @@ class ExaBgpSessions:
 
     @property
     def left(self) -> bool:
-        """Whether ExaBGP has acknowledged all withdrawals that leave() requires."""
+        """Whether ExaBGP has acknowledged all route withdrawals of the shutdown."""
         for state in self.ending:
             may_have_routes = state.sent or state.uncertain or state.unacknowledged
             if state.up and may_have_routes:
@@ -433,7 +434,7 @@ class ExaBgpSessions:
 
     @staticmethod
     def _next_batch(state: NeighborState) -> _UpdateBatch:
-        """Return the changes among the oldest dirty prefixes; unmark those that need no command now."""
+        """Return the next announcements and withdrawals for a neighbor, and dequeue the prefixes that need no command now."""
         batch = _UpdateBatch(withdraw=[], announce={})
         oldest = list(islice(state.dirty, api.PREFIXES_PER_LINE))
         for prefix in oldest:

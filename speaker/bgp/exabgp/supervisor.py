@@ -134,12 +134,12 @@ class Supervisor:
         self._neighbors_changed.set()
 
     def block(self, keys: Collection[NeighborKey]) -> None:
-        """Block exactly these BGP sessions, because the path to their routers is down."""
+        """Set the BGP sessions to keep down, because BFD has detected that the path to their routers has failed."""
         self.active.block(keys)
         self._neighbors_changed.set()
 
     async def settled(self) -> None:
-        """Return when every command has been acknowledged."""
+        """Wait until ExaBGP has acknowledged every route command."""
         await self._routes_acknowledged.wait()
 
     async def run(self) -> None:
@@ -197,7 +197,7 @@ class Supervisor:
     # One run of ExaBGP.
 
     async def _run_once(self) -> None:
-        """Start ExaBGP and serve it until it is lost; always raises LostError, or is cancelled."""
+        """Run one ExaBGP process until it exits or hangs; always raises LostError, or is cancelled."""
         try:
             async with self._spawner.child() as child:
                 self._exited.clear()
@@ -255,7 +255,7 @@ class Supervisor:
             self._line_received.set()
 
     def _dispatch(self, message: api.Message) -> None:
-        """Pass a message to the current request, or else to the sessions."""
+        """Pass a line of ExaBGP's output to the request that awaits it, or else to the session state machine."""
         if isinstance(message, api.Unreadable):
             raise LostError(f"invalid output: {message.problem}")
         if self._response is not None:
@@ -319,7 +319,7 @@ class Supervisor:
             self._response = None
 
     async def _run_requests(self, *lines: str) -> list[str]:
-        """Run requests, and return the response to the last one.
+        """Send ExaBGP commands such as `reload` one at a time, and return the response to the last.
 
         Route commands are paused meanwhile, because their acknowledgements look the same.
         """

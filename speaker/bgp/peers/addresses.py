@@ -13,7 +13,7 @@ from speaker.bgp.peers.model import NodeFacts
 
 
 class Location(msgspec.Struct, frozen=True):
-    """Where a router is, seen from this node."""
+    """A BGP router's address, the local interface that it is connected to, and the device to bind the socket to."""
 
     peer: IPAddress
     link: InterfaceName | None

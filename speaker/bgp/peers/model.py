@@ -1,4 +1,4 @@
-"""The input and the result of neighbors.py: the facts about this node, and its BGP sessions.
+"""The types that describe this node's network facts and its BGP sessions.
 
 Three types describe a session:
 
@@ -25,7 +25,7 @@ from speaker.bgp.model import Family, Neighbor
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFacts:
-    """The facts about this node that its sessions depend on."""
+    """The properties of this node that its BGP sessions depend on: labels, interfaces, addresses and Secrets."""
 
     node: NodeName
     namespace: str
@@ -76,7 +76,7 @@ class Peering(msgspec.Struct, frozen=True):
 
 
 class PeeringSet(msgspec.Struct, frozen=True):
-    """All sessions of this node, sorted by name, and the problems found."""
+    """All BGP sessions of this node, sorted by name, and the errors and warnings about its BGPPeers."""
 
     peerings: tuple[Peering, ...] = ()
     problems: tuple[Problem, ...] = ()

@@ -51,7 +51,7 @@ def resolve_peerings(
     last_valid: Mapping[PeerName, Peer] = MappingProxyType({}),
     running: Sequence[Peering] = (),
 ) -> PeeringSet:
-    """Return all sessions of a node.
+    """Return the BGP sessions that a node should have, from the BGPPeers and the node's properties.
 
     Two arguments come from the previous result. `last_valid` is its `valid`: the versions to fall back on.
     `running` is its `peerings`, so that a new session does not take the router ID of a running one.
@@ -101,7 +101,10 @@ def _discovery_interface(peer: Peer, facts: NodeFacts) -> dict[InterfaceName, IP
 
 
 def _resolve_or_fall_back(peer: Peer, last_valid: Peer | None, config: Config, facts: NodeFacts) -> Resolution:
-    """Resolve a peer, or else its last valid version. The findings are those of the current version."""
+    """Build a BGPPeer's session, from its last valid version if the current one is invalid.
+
+    The errors and warnings are those of the current version.
+    """
     current = resolve_peer(peer, config, facts)
     if current.peering is not None or last_valid is None:
         return current

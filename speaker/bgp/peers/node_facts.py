@@ -26,7 +26,10 @@ def collect(
     *,
     can_bind_to_device: bool = True,
 ) -> NodeFacts:
-    """Return the facts of this node; the caller adds those learned from routers."""
+    """Return the node's labels, addresses and Secrets that BGP sessions depend on.
+
+    The caller adds what is learned from routers.
+    """
     node = nodes.get(ObjectKey(me))
     labels = None if node is None else node.metadata.labels
     return NodeFacts(

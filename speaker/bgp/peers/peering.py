@@ -62,7 +62,7 @@ class _InvalidPeerError(Exception):
 
 
 class Resolution(msgspec.Struct, frozen=True):
-    """A peer with its password filled in, and its session. If `peering` is None, `findings` say why."""
+    """The result of building a BGPPeer's session, with its password filled in. If `peering` is None, `findings` say why."""
 
     peer: Peer
     peering: Peering | None
@@ -156,7 +156,7 @@ def _multihop_warning(location: Location, peer: Peer) -> Finding:
 
 
 def _locate(peer: Peer, facts: NodeFacts) -> Location:
-    """Locate the router; reject a device that this node lacks, or to which ExaBGP cannot bind."""
+    """Return a router's address and interface; reject a device that this node lacks, or to which ExaBGP cannot bind."""
     device = peer.interface or peer.vrf
     if device and not facts.can_bind_to_device:
         path = "spec.interface" if peer.interface else "spec.vrf"

@@ -22,7 +22,10 @@ from speaker.bgp.peers.model import NodeFacts, Peering
 def with_distinct_router_ids(
     peerings: list[Peering], running: Sequence[Peering], config: Config, facts: NodeFacts
 ) -> list[Peering]:
-    """Return the peerings, with a hashed router ID where one is needed. `running` is the previous result."""
+    """Return the BGP sessions, with another router ID for each that ExaBGP could not otherwise distinguish.
+
+    `running` is the previous result.
+    """
     with_configured_id = {peer.name for peer in config.peers if peer.router_id is not None}
     running_keys = {peering.peer: peering.neighbor.key for peering in running}
     owners = _key_owners(peerings, with_configured_id, running_keys)
@@ -50,7 +53,10 @@ def with_distinct_router_ids(
 def _key_owners(
     peerings: list[Peering], with_configured_id: set[PeerName], running_keys: Mapping[PeerName, NeighborKey]
 ) -> dict[NeighborKey, Neighbor]:
-    """Choose each key's owner. Prefer a configured router ID, then a session that already runs with the key, then the first."""
+    """Among sessions that ExaBGP cannot distinguish, choose the one that keeps its router ID.
+
+    A configured router ID wins, then a session that already runs with it, then the first.
+    """
 
     def priority(peering: Peering) -> tuple[bool, bool]:
         is_configured = peering.peer in with_configured_id

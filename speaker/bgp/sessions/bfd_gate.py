@@ -83,7 +83,7 @@ class BfdGate:
 
     @property
     def blocked(self) -> frozenset[NeighborKey]:
-        """The BGP sessions to block now."""
+        """The BGP sessions to keep down now, because their BFD session has failed or is still starting."""
         keys: set[NeighborKey] = set()
         for path in self._paths.values():
             if path.blocked:
@@ -128,7 +128,10 @@ class BfdGate:
         return tuple(specs.values())
 
     def _new_path(self, peerings: list[Peering], spec: SessionSpec, now: float) -> _Path:
-        """Return a path, which is blocked while the router may still have the previous speaker's BFD session."""
+        """Return the initial state of a BFD session.
+
+        Its BGP sessions are kept down while the router may still have the previous speaker's BFD session.
+        """
         detection_s = spec.detect_multiplier * spec.transmit_interval_ms / 1000
         expires_at = self._started_at + min(detection_s, START_BLOCK_MAX_S)
         routes_are_kept = all(peering.neighbor.graceful_restart_s is not None for peering in peerings)
@@ -148,7 +151,7 @@ class BfdGate:
             path.fail(now)
 
     def reached(self, name: PathName, now: float) -> None:
-        """Record that the router accepted a probe.
+        """Unblock the BGP sessions to a router, because it has accepted a TCP probe.
 
         An answer within the probe delay is ignored: its probe was sent before the latest failure.
         """
@@ -165,7 +168,7 @@ class BfdGate:
         return min(deadlines, default=None)
 
     def tick(self, now: float) -> dict[PathName, Neighbor]:
-        """Release the sessions whose block has expired; return the routers to probe now."""
+        """Unblock the BGP sessions that have been kept down for the maximum time; return the routers to probe by TCP now."""
         probes = {}
         for name, path in self._paths.items():
             if path.block_expires_at <= now:

@@ -67,7 +67,7 @@ class PathMetrics(Collector):
 
 
 def _our_end(path: PathName) -> str:
-    """Describe what distinguishes a path from others to the same router."""
+    """Return a label for the local end of a BFD session, to distinguish several sessions to one router."""
     words = [path.local, path.interface]
     if path.multihop:
         words.append("multihop")

@@ -1,4 +1,4 @@
-"""Runs bfd_gate.py between the BFD process and the ExaBGP supervisor.
+"""Couples BFD to BGP: ends a BGP session when its BFD session fails, by the rules of bfd_gate.py.
 
 It configures a BFD session for each peer with a BFDProfile. A path is the pair of endpoints that one BFD session
 watches. The notifications of the BFD process drive two separate jobs:
@@ -35,10 +35,10 @@ ROUTER_NOTICES_S: Final = 0.3
 
 
 class BgpSessions(Protocol):
-    """Controls the BGP sessions: ExaBGP's supervisor."""
+    """The interface by which BFD keeps BGP sessions down. ExaBGP's supervisor implements it."""
 
     def block(self, keys: Collection[NeighborKey]) -> None:
-        """Block exactly these BGP sessions."""
+        """Set the BGP sessions to keep down; all others may connect."""
         ...
 
 
@@ -50,7 +50,7 @@ class WatchedPath(NamedTuple):
 
 
 class PathWatch:
-    """Monitors the peers passed to want() with BFD, and blocks their BGP sessions."""
+    """Monitors BGP peers with BFD, and keeps a BGP session down while its BFD session has failed."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class PathWatch:
         *,
         started_at: float | None = None,
     ) -> None:
-        """Set up the BFD process and the gate, without starting them.
+        """Prepare the BFD process and the state that couples it to BGP, without starting anything.
 
         `on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S.
 
@@ -110,7 +110,7 @@ class PathWatch:
             self._apply_gate()
 
     def want(self, peerings: Sequence[Peering]) -> None:
-        """Watch the paths to those of these peers that have a BFD profile."""
+        """Configure a BFD session for each of these BGP peers that has a BFDProfile."""
         bfd_sessions = self._gate.want(peerings, asyncio.get_running_loop().time())
         self._process.want(bfd_sessions)
         self._apply_gate()
@@ -184,7 +184,7 @@ class PathWatch:
         return f"no valid BFD packets from {status.path.peer}; enable {kind} on the router and allow UDP port {port}"
 
     def _apply_gate(self) -> None:
-        """Pass the gate's blocks to the supervisor, and its next deadline to the timer."""
+        """Tell ExaBGP's supervisor which BGP sessions to keep down, and set the timer for the next check."""
         blocked = self._gate.blocked
         if blocked != self._blocked:
             self._blocked = blocked

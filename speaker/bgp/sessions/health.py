@@ -86,7 +86,7 @@ class SessionHealth:
         self._sessions: dict[PeerName, _WatchedSession] = {}
 
     def update(self, sessions: Mapping[PeerName, SessionSnapshot], now: float) -> list[Effect]:
-        """Compare the sessions with their state at the last call."""
+        """Return which BGP sessions came up or were lost since the last call, and which are due for a diagnosis."""
         for peer in self._sessions.keys() - sessions.keys():
             del self._sessions[peer]
         effects: list[Effect] = []
@@ -198,7 +198,7 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: NeighborState
 
 
 def _cause_after_connect(neighbor: Neighbor, state: NeighborState) -> str:
-    """Return the cause when the TCP connection itself works."""
+    """Return the likely reason why a BGP session stays down although its TCP connection works."""
     peer_open = state.peer
     reason = state.down_reason
     if peer_open is not None and neighbor.peer_as is not None and peer_open.asn != neighbor.peer_as:
@@ -218,7 +218,7 @@ def _cause_after_connect(neighbor: Neighbor, state: NeighborState) -> str:
 
 
 def _cause_without_rejection(neighbor: Neighbor, state: NeighborState) -> str:
-    """Infer the cause from how far the exchange of OPEN messages got.
+    """Infer why a BGP session stays down without a NOTIFICATION, from how far the exchange of OPEN messages got.
 
     A side with GTSM (RFC 5082) drops packets whose TTL is below 255. If only we use it, we never
     see the router's OPEN. If only the router does, we see its OPEN, but it never sees ours.

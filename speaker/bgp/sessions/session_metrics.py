@@ -41,7 +41,7 @@ class Series(NamedTuple):
 
 
 class SessionName(NamedTuple):
-    """What the labels of a session are made from."""
+    """The values from which a session's metric labels are built."""
 
     address: str
     vrf: str | None
@@ -110,7 +110,7 @@ EXTRA_LABELS: Final[Mapping[str, tuple[str, ...]]] = {NOTIFICATION: ("code", "me
 
 
 class SessionMetrics(Collector):
-    """Exports the sessions of an announcer."""
+    """The Prometheus collector for this node's BGP sessions."""
 
     def __init__(self, announcer: Announcer, bgp_type: str = "") -> None:
         self._announcer = announcer

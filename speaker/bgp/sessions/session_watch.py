@@ -44,7 +44,7 @@ MAX_CONCURRENT_PROBES: Final = 32
 
 
 class SessionListener(Protocol):
-    """Receives session events."""
+    """The callbacks that report when a BGP session comes up, ends or stays down."""
 
     def session_up(self, peer: PeerName) -> None:
         """Report that a BGP session is established."""
@@ -60,7 +60,7 @@ class SessionListener(Protocol):
 
 
 class SessionWatch:
-    """Watches the sessions of an announcer: call run()."""
+    """The task that reports changes of BGP sessions, and diagnoses why one stays down."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class SessionWatch:
         annotate: Callable[[Mapping[str, str | None]], None] = lambda _: None,
         connect: Connect = connect_by_tcp,
     ) -> None:
-        """Set up the watch, without starting it.
+        """Prepare to monitor the BGP sessions of `announcer`, and to report them to `listener`.
 
         `annotate` sets annotations on this speaker's ConfigurationState, where the controller reads which sessions are up.
         """
@@ -177,7 +177,7 @@ class SessionWatch:
         return likely_cause(peering.neighbor, result, state)
 
     def _report_cause(self, request: Diagnose, cause: str) -> None:
-        """Report the cause if a periodic report is due, or if it is new since the last periodic report."""
+        """Report why a BGP session is down, if the periodic report is due or the cause is new since the last one."""
         peer = request.peer
         had_first_report = peer in self._reported_causes
         if request.report_due:

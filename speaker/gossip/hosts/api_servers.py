@@ -49,7 +49,10 @@ class DeadApiServers:
         self._wake.set()
 
     async def run(self) -> None:
-        """Reconnect once for each death, unless the node is back before this speaker's turn."""
+        """Reconnect to the API once for each API server's node that dies, until cancelled.
+
+        Speakers reconnect one after another, and skip it if the node is back by then.
+        """
         loop = asyncio.get_running_loop()
         handled: dict[NodeName, float] = {}
         while True:

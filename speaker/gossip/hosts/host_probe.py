@@ -29,14 +29,17 @@ _IDENTIFIERS: Final = itertools.cycle(range(1, 1024))
 
 
 class HostProber:
-    """Probes hosts. It remembers the nodes whose replies came too late, or nearly, so that their next probes wait longer."""
+    """Tests by ICMP and TCP whether hosts are alive.
+
+    It remembers those that replied slowly, so that their next probes wait longer.
+    """
 
     def __init__(self, open_pings: OpenPings) -> None:
         self._open_pings = open_pings
         self._slow: dict[str, tuple[int, float]] = {}
 
     def patience(self, *nodes: str) -> int:
-        """Return how many rounds a probe of these nodes waits."""
+        """Return the timeout for probing these nodes, in polling intervals. It is longer if one has recently been slow."""
         now = time.monotonic()
         self._slow = {node: (rounds, until) for node, (rounds, until) in self._slow.items() if until > now}
         remembered_rounds = [self._slow[node][0] for node in nodes if node in self._slow]
@@ -87,8 +90,9 @@ class HostProber:
     async def _rounds_to_reply(
         self, addresses: Collection[IPAddress], ports: Collection[int], patience: Callable[[], int], identifier: int = 0
     ) -> int:
-        """Return the round in which the first reply arrived, counted from 1; 0 if none did. Only the first ROUNDS send.
+        """Ping a host, and return the polling interval in which it first replied, counted from 1; 0 if it never did.
 
+        Only the first ROUNDS intervals send requests.
         With an `identifier`, other ICMP from the host is ignored: the reply to an earlier ping would look like a quick one.
         """
         with closing(self._open_pings(identifier)) as pings:

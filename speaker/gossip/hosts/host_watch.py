@@ -46,7 +46,7 @@ LINGER_S: Final = KUBERNETES_NOTICES_S
 
 
 class HostState(StrEnum):
-    """The result of probing a host. Of several findings, the first in this order counts."""
+    """Whether a probed host is alive. If several speakers disagree, the value that comes first here counts."""
 
     ALIVE = "alive"
     SILENT = "silent"
@@ -80,7 +80,10 @@ _DECODER: Final = msgspec.json.Decoder(Findings | ShutdownNotice)
 
 
 class ProbeHost(msgspec.Struct, frozen=True):
-    """Effect: probe the host of `target`, or only its `address`, and the live `controls` for comparison; then call probed()."""
+    """Effect: test whether the host of `target`, or one `address` of it, is alive; then call probed().
+
+    The `controls` are live members that are probed too, to show that probes work at all.
+    """
 
     target: Member
     controls: tuple[Member, ...] = ()
@@ -98,7 +101,7 @@ Effect: TypeAlias = ProbeHost | SendToMembers
 
 
 class Watch(msgspec.Struct, eq=False):
-    """The probing of a host, or of one `address` of it. `state` is the last finding, from `checked_at`."""
+    """The schedule and the last result of the probes of one host, or of one `address` of it."""
 
     member: Member
     waiting_since: float  # For a checker's word.
@@ -115,7 +118,10 @@ class Watch(msgspec.Struct, eq=False):
 
 
 class HostWatch:
-    """Schedules the probes, and enters the findings into `peers`. Call tick() after every input and at wake_at()."""
+    """The state machine that schedules probes of the hosts of unresponsive speakers, and stores the results in `peers`.
+
+    Call tick() after every input and at wake_at().
+    """
 
     def __init__(self, peers: PeerTable) -> None:
         self.peers = peers
@@ -130,22 +136,25 @@ class HostWatch:
 
     @property
     def repeat_s(self) -> int:
-        """The interval at which unchanged findings are repeated; 0 for after every probe."""
+        """The interval at which unchanged probe results are resent to the other speakers; 0 for after every probe."""
         return len(self.peers.members) // TOLD_PER_SECOND
 
     @property
     def fresh_s(self) -> float:
-        """How long another speaker's finding counts."""
+        """How long a host probe result from another speaker stays valid."""
         return FRESH_S + 3 * self.repeat_s
 
     def responding(self) -> list[NodeName]:
-        """Return the members that are not suspected, including this one, in order."""
+        """Return the memberlist members that are not suspected of failure, including this one, sorted by name."""
         if self._order is None:
             self._order = sorted(self.peers.names - self.watches.keys())
         return self._order
 
     def controls(self) -> tuple[Member, ...]:
-        """Return the two responding members after this one, which spreads control probes over the nodes."""
+        """Return two live members to probe beside a suspect, to show that probes work at all.
+
+        They are the next by name, which spreads that load over the nodes.
+        """
         order = self.responding()
         rank = bisect_left(order, self.peers.me)
         steps = range(1, min(3, len(order)))
@@ -153,7 +162,10 @@ class HostWatch:
         return tuple(self.peers.members[name] for name in successors if name in self.peers.members)
 
     def handle(self, event: MemberEvent, now: float) -> bool:
-        """Handle a memberlist event that `peers` has seen; return whether it mattered."""
+        """Start or stop probing a host after a memberlist event, or store received results; return whether the event was relevant.
+
+        The table of peers must have seen the event already.
+        """
         match event:
             case effects.Joined(member=member) | effects.Refuted(member=member):
                 self._forget(NodeName(member.name), now)
@@ -167,7 +179,7 @@ class HostWatch:
         return True
 
     def lost_earlier(self, member: Member, now: float) -> None:
-        """Watch the host of a member that was lost before this speaker joined."""
+        """Start probing the host of a speaker that disappeared before this one joined memberlist."""
         self.peers.handle(NodeName(member.name), PeerEvent.NOT_FOUND, now)
         self._watch(member, now)
 
@@ -179,18 +191,18 @@ class HostWatch:
         self._order = None
 
     def keep(self, needed: Container[str | None], now: float) -> None:
-        """Go on watching these hosts, however long they have been lost."""
+        """Keep probing these hosts, however long ago their speakers disappeared."""
         for node, watch in self.watches.items():
             if self.peers[node].is_gone and node in self._needed:
                 watch.ends_at = now + LINGER_S
         self._needed = needed
 
     def follow(self, member: Member, addresses: Collection[IPAddress], now: float) -> None:
-        """Replace the individually probed addresses with these addresses of a member's host."""
+        """Start probing each of these addresses of a member's host separately, and stop probing those of the previous call."""
         self.followed = [Watch(member, now, address) for address in addresses]
 
     def probed(self, probe: ProbeHost, state: HostState, now: float, *, extra_s: float = 0) -> bool:
-        """Handle the result of a ProbeHost; return whether it differs from the last.
+        """Store the result of a host probe; return whether it differs from the previous one.
 
         It is as old as the probe, less the `extra_s` that a slow host was given.
         """
@@ -206,7 +218,7 @@ class HostWatch:
         return state is not previous
 
     def tick(self, now: float) -> list[Effect]:
-        """Expire old watches, and return the probes to start and the findings to send."""
+        """Return the host probes to start and the results to send to other speakers, and stop probing hosts lost long ago."""
         rank = bisect_left(self.responding(), self.peers.me) if self.watches else 0
         to_probe = list(self.followed)
         to_tell = []
@@ -256,7 +268,7 @@ class HostWatch:
         return PAUSE_S * checkers
 
     def _probe(self, watches: list[Watch], now: float) -> list[Effect]:
-        """Start the probes that are due: those of followed addresses first, then the most overdue."""
+        """Return the host probes that are due: first those of single addresses, requested by follow(), then the most overdue."""
         due = [watch for watch in watches if now >= watch.probe_at]
         due.sort(key=lambda watch: (not watch.address, watch.probe_at))
         probes: list[Effect] = []
@@ -294,9 +306,9 @@ class HostWatch:
         return [SendToMembers(recipients, payload) for payload in payloads]
 
     def _recipients(self) -> tuple[Endpoint, ...]:
-        """Return the members that get this speaker's probe results: the responding ones that follow it by name.
+        """Return the speakers to send this one's host probe results to: the live ones whose names sort after its own.
 
-        A speaker believes only those before it.
+        The first speakers by name do the probing, so each trusts only results from names before its own.
         """
         later_names = [name for name in self.responding() if name > self.peers.me]
         members = [self.peers.members[name] for name in later_names if name in self.peers.members]
@@ -321,7 +333,10 @@ class HostWatch:
                     words[findings.checker] = (state, now)
 
     def _word(self, node: NodeName, now: float) -> tuple[HostState | None, float]:
-        """Return a host's state as reported by the speakers that precede this one by name, and the time of the last report."""
+        """Return whether a host is alive according to other speakers' probes, and when they last reported it.
+
+        The first speakers by name do the probing, so only results from names before this one's are trusted.
+        """
         by_checker = self._words.get(node, {})
         words = [word for checker, word in by_checker.items() if checker not in self.watches]
         fresh_words = [(state, at) for state, at in words if now < at + self.fresh_s]

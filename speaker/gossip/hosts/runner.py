@@ -1,4 +1,4 @@
-"""The speaker's one watcher of hosts: connects host_watch.py to memberlist and the host probe.
+"""Runs the probes that show whether an unresponsive speaker's host is alive, as host_watch.py schedules them.
 
 Its findings go into the table of peers. It needs no API server, and sends nothing while all members respond.
 """
@@ -61,11 +61,11 @@ class Hosts:
             membership.listeners.append(self._on_event)
 
     def keep(self, needed: Container[str | None]) -> None:
-        """Say which lost hosts must stay watched. A watch ends a minute after its host was lost or last needed."""
+        """Set the hosts that must go on being probed. Otherwise probing ends a minute after a host was lost or last needed."""
         self.watch.keep(needed, self._now())
 
     def expect(self, speakers: Mapping[NodeName, IPAddress]) -> None:
-        """Watch the hosts that may have died before this speaker joined: their Nodes are ready, but they are not members."""
+        """Start probing the hosts that may have died before this speaker joined: their Nodes are ready, but not in memberlist."""
         missing = sorted(speakers.keys() - self._peers.members.keys())
         most_are_missing = len(missing) > 1 + len(self._peers.members)  # Then the fault is probably here.
         if not self.enabled or most_are_missing:
@@ -76,17 +76,17 @@ class Hosts:
         self._wake.set()
 
     def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
-        """Start probing each of a host's addresses, until the next call or unfollow(); return the watches with the results."""
+        """Start probing each of a host's addresses, until the next call or unfollow(); return the objects that get the results."""
         self.watch.follow(member, addresses, self._now())
         self._wake.set()
         return self.watch.followed
 
     def unfollow(self) -> None:
-        """Stop probing the followed addresses."""
+        """Stop the probes of single addresses that follow() has started."""
         self.watch.followed = []
 
     async def replies(self, member: Member) -> bool:
-        """Return whether a member's host answers a control probe, however late."""
+        """Return whether a member's host answers a ping or a TCP connection, however late."""
         return await self._prober.measure(member.name, self._addresses(member))
 
     async def announce_shutdown(self) -> None:
@@ -145,7 +145,7 @@ class Hosts:
             self._wake.set()
 
     async def _compare(self, probe: ProbeHost, patience: Callable[[], int]) -> HostState:
-        """Probe a host along with the controls, which are hosts of live members.
+        """Return whether a host is alive, by probing it together with the hosts of live members (the "controls").
 
         The first control shows that no firewall drops the probes. The last is probed on the memberlist port too,
         and shows that this node is not cut off.
