@@ -235,7 +235,7 @@ class StandIns:
             self._proxy.announced_elsewhere(address)
 
     def follow(self, changed: Iterable[tuple[ServiceKey, Decision | None]]) -> None:
-        """Apply changed decisions to the IPs that this node answers for as a stand-in."""
+        """Apply changed election results to the IPs for which this node answers ARP and NDP on behalf of a restarting one."""
         if self._proxy is not None:
             # The new speaker announces further IPs itself, once kube-proxy and its steering rules are ready.
             if self._returned:
