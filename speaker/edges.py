@@ -90,7 +90,10 @@ class Edges:
 
 
 def linux_edges(settings: Settings, api: KubeClient) -> Edges:
-    """Return the edges of a real node. Sockets are opened, and programs started, only when they are needed."""
+    """Return the real implementations of the speaker's I/O interfaces.
+
+    Sockets are opened, and programs started, only when they are needed.
+    """
     return Edges(
         api=api,
         kube_proxy=ProxyClient(),

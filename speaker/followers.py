@@ -27,21 +27,27 @@ class Follower:
     """
 
     def needs_bgp_configuration(self) -> bool:
-        """Return whether the first plan should wait a moment for the caches of the BGP resources."""
+        """Return whether the speaker's first decisions should wait briefly until the BGP resources have been listed."""
         return False
 
     def has_work(self) -> bool:
-        """Return whether the loop must take another iteration, even if nothing changes. Until then the plan is incomplete."""
+        """Return whether this component has pending work, for which the reconcile loop must run again although nothing changed.
+
+        Until then the plan is incomplete.
+        """
         return False
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Handle a new snapshot, in which these Services have changed. `bgp_sessions` says which are established."""
+        """Called with each new cluster snapshot, and the Services that have changed.
+
+        `bgp_sessions` says which sessions are established.
+        """
 
     def before_announcing(self, services: Sequence[ServiceKey], changes: Sequence[Change], *, all_decided: bool) -> None:
-        """Handle the decisions about a batch of `services` before layer 2 applies them.
+        """Called with the election results of a batch of `services`, before this node starts or stops announcing them.
 
         `all_decided` says that no Service waits for its decision.
         """
 
     def after_announcing(self, changes: Sequence[Change]) -> None:
-        """Handle the decisions that layer 2 has just applied."""
+        """Called with the changed election results, after this node has started or stopped announcing their IPs."""

@@ -80,7 +80,7 @@ def _announced_ips(decision: Decision | None) -> frozenset[IPAddress]:
 
 
 class Reconciler:
-    """Keeps the Plan up to date, and layer 2, BGP and the reports in sync with it.
+    """The speaker's main loop: decides about changed Services, applies the result to layer 2 and BGP, and reports it.
 
     Each iteration reads the stores of `observer`, `membership` and `links`; whoever changes them sets `dirty`.
     """
@@ -167,7 +167,7 @@ class Reconciler:
         return True
 
     def _awaits_bgp_caches(self) -> bool:
-        """Return whether the first plan must still wait for the caches of the BGP resources.
+        """Return whether the speaker's first decisions must still wait until the BGP resources have been listed.
 
         The wait is short, because layer 2 must not depend on them.
         """
@@ -275,7 +275,7 @@ class Reconciler:
             self._plan_handover(before, after, batch)
 
     def _plan_handover(self, before: Decision, after: Decision | None, batch: _Batch) -> None:
-        """Record in the batch which node takes over the Service's IPs, and whether it may be slow.
+        """Record in the batch which node takes over a Service's IPs, and whether they still work here meanwhile.
 
         In such a handover, this node answers for an IP until the new owner has announced it.
         """
@@ -396,11 +396,11 @@ class Reconciler:
 
     @property
     def world(self) -> World:
-        """The current snapshot."""
+        """The current snapshot of the cluster and of this node."""
         return self._observer.world
 
     def plan_pending(self) -> str:
-        """Return why the first plan has not been applied yet; empty once it has."""
+        """Return why the speaker has not yet decided about every Service once; empty once it has."""
         if not self.caches_synced.is_set():
             return f"waiting for caches to sync: {', '.join(self._unsynced_caches)}"
         if self._first_plan_applied:

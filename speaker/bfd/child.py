@@ -64,7 +64,7 @@ class BfdProcess:
         """The PID of the running process in its own PID namespace; None if it is not running."""
 
     def want(self, sessions: tuple[SessionSpec, ...]) -> None:
-        """Replace the set of sessions."""
+        """Set the BFD sessions that the process should run."""
         if sessions == self._wanted:
             return
         self._wanted = sessions
@@ -92,7 +92,7 @@ class BfdProcess:
             self._log.warning("BFD is started again", reason=reason, delay_s=delay_s)
 
     async def _run_once(self) -> None:
-        """Start the process and serve it until it is lost; returns only after leave()."""
+        """Run one BFD process until it exits or hangs, which raises LostError; returns only after leave()."""
         with contextlib.ExitStack() as opened:
             async with self._spawner.child() as child:
                 reader, writer = await child.start_with_pipes(b"bfd", _LINE_MAX, opened)
@@ -134,7 +134,7 @@ class BfdProcess:
             self._resumable.pop(notification.path, None)
 
     def _on_ready(self, pid: int, writer: asyncio.StreamWriter) -> None:
-        """Give a new process its sessions."""
+        """Send the desired sessions to a BFD process that has just started."""
         self._writer = writer
         self.pid = pid
         sessions = tuple(self._with_discriminators(session) for session in self._wanted)

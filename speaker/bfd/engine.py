@@ -70,7 +70,7 @@ class BfdEngine:
         self._no_sessions.set()
 
     def start(self) -> None:
-        """Listen on both ports in both families. OSError when a port is taken."""
+        """Listen on the single-hop and multihop BFD ports, for IPv4 and IPv6. Raises OSError if a port is taken."""
         self._listen(_DEFAULT_VRF_INDEX, "")
 
     def sync_vrfs(self) -> None:
@@ -134,7 +134,7 @@ class BfdEngine:
         self._senders.clear()
 
     def apply(self, wanted: Iterable[SessionConfig]) -> None:
-        """Replace the set of sessions."""
+        """Set the BFD sessions that should exist, starting and ending sessions as needed."""
         effects = self._receive()
         effects += self.hub.apply(wanted, self._now())
         self.sync_vrfs()
@@ -152,7 +152,7 @@ class BfdEngine:
         self._apply_effects(effects)
 
     def _receive(self) -> list[HubEffect]:
-        """Pass all queued packets to the hub."""
+        """Read all queued packets from the sockets, and pass them to their BFD sessions."""
         readable = {descriptor for descriptor, _ in self._poller.poll(0)}
         urgent: list[Arrival] = []
         routine: list[Arrival] = []
@@ -178,7 +178,7 @@ class BfdEngine:
     # Sending.
 
     def _apply_effects(self, effects: Iterable[HubEffect]) -> None:
-        """Carry out the hub's effects, then adapt the kernel filter and the timer to its new state."""
+        """Send the packets and report the state changes of the BFD sessions, then update the socket filter and the timer."""
         for effect in effects:
             match effect:
                 case Transmit(path=path, data=data):
@@ -197,7 +197,7 @@ class BfdEngine:
         self._timer.set(self.hub.wake_at())
 
     def _update_filter(self) -> None:
-        """Update the kernel filter with the sessions that are up."""
+        """Tell the sockets' BPF filter which sessions are up, so that their keepalives do not wake the process."""
         up = [session.discriminator for session in self.hub.sessions.values() if session.state is SessionState.UP]
         if up != self._filtered_discriminators:
             self._filtered_discriminators = up

@@ -140,7 +140,7 @@ class Hub:
     """
 
     def __init__(self, random: Callable[[], float], discriminators: Callable[[], int]) -> None:
-        """Create a hub without sessions.
+        """Create an empty set of BFD sessions.
 
         `random` returns floats in [0, 1); `discriminators` returns random 32-bit numbers (0 and used ones are skipped).
         """
@@ -241,7 +241,7 @@ class Hub:
         raise PacketError(DiscardReason.UNKNOWN_SESSION)
 
     def tick(self, now: float) -> list[HubEffect]:
-        """Send and expire everything that is due."""
+        """Run the due timers of all BFD sessions, and return the packets to send and the state changes."""
         effects = self._step_sessions(lambda session: session.tick(now))
         if any(isinstance(effect, Transmit) for effect in effects):
             effects += self._step_sessions(lambda session: session.send_early(now))
@@ -268,7 +268,7 @@ class Hub:
         return self._last_jitter
 
     def _translate(self, path: BfdPath, effects: Iterable[Effect]) -> list[HubEffect]:
-        """Turn the effects of a session into those of the hub, and count them."""
+        """Encode one session's outgoing packets, tag its effects with its endpoints, and update its counters."""
         hub_effects: list[HubEffect] = []
         stats = self.stats[path]
         ended = False
@@ -308,7 +308,7 @@ class Hub:
 
 
 def _matches(path: BfdPath, datagram: Datagram) -> bool:
-    """Return whether a datagram came over this path.
+    """Return whether a datagram's addresses, port and interface match a BFD session's endpoints.
 
     `path.interface` names a link or a VRF. If empty, it matches the default VRF, whose name is empty too.
     """

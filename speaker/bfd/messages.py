@@ -28,7 +28,7 @@ class PathName(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def of(cls, path: BfdPath) -> PathName:
-        """Return the name of a path."""
+        """Return the identifier by which messages refer to the BFD session with these endpoints."""
         local = "" if path.local is None else str(path.local)
         return cls(peer=str(path.peer), local=local, interface=path.interface, multihop=path.multihop)
 
@@ -57,7 +57,7 @@ class SessionSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
 
     @property
     def config(self) -> SessionConfig:
-        """Convert to the hub's configuration. Raises ValueError for an invalid address."""
+        """Parse this specification into a SessionConfig. Raises ValueError for an invalid address."""
         path = BfdPath(
             peer=ip_address(self.peer),
             local=ip_address(self.local) if self.local else None,

@@ -1,4 +1,4 @@
-"""Describes the hub's sessions and their changes in the messages that the BFD process sends to the speaker. Pure."""
+"""Builds the messages in which the BFD process reports its sessions and their changes to the speaker. Pure."""
 
 from __future__ import annotations
 

@@ -202,7 +202,7 @@ class Session:
         return min(self._next_send_at, self._expires_at)
 
     def handle(self, event: Input, now: float) -> list[Effect]:
-        """Handle an input and return its effects."""
+        """Process a received packet or a change of configuration; return the packets to send and any change of state."""
         match event:
             case PacketReceived(packet=packet):
                 return self._receive(packet, now)
@@ -278,7 +278,7 @@ class Session:
         self._old_min_rx_us = 0
 
     def _before_interval_change(self, now: float) -> None:
-        """Check for a stall of this process before the transmit interval changes.
+        """Record whether this process has failed to send for too long, judged by the transmit interval before it changes.
 
         A shorter new interval would invent a stall, and a longer one would hide it.
         """

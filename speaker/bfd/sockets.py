@@ -45,7 +45,7 @@ class _Linux:
 
 
 class Arrival(NamedTuple):
-    """A received packet. `wall_time` is the kernel's timestamp, or 0 for an urgent packet."""
+    """A received BFD packet. `wall_time` is the kernel's timestamp, or 0 for a packet that was read at once."""
 
     datagram: Datagram
     wall_time: float
@@ -57,7 +57,7 @@ class _Ingress(NamedTuple):
 
 
 class ListeningPort:
-    """A port in one address family, with a socket for urgent packets and one for routine ones (kernel_filter.py).
+    """A listening BFD port with two sockets: `routine` for keepalives, which may wait, and `urgent` for all other packets.
 
     A socket receives nothing from a VRF unless it is bound to it, so each `vrf` needs a listener next to the default one.
 
@@ -83,7 +83,7 @@ class ListeningPort:
             raise
 
     def _bind_both(self, vrf: str) -> None:
-        """Bind the sockets to one port. The urgent one goes first: the kernel filter picks a socket by bind order."""
+        """Bind both sockets to the BFD port. `urgent` goes first, because the BPF filter selects a socket by bind order."""
         if vrf:
             for sock in (self.urgent, self.routine):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, vrf.encode())
@@ -101,7 +101,10 @@ class ListeningPort:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
     def set_established(self, up: Iterable[int]) -> None:
-        """Set the established sessions, by local discriminator, whose keepalives count as routine."""
+        """Update the BPF filter so that keepalives of established sessions are queued without waking the process.
+
+        `up` has the local discriminators of those sessions.
+        """
         # A cached name goes stale when its interface is renamed or moves to another VRF.
         # A session that has just come up must not have its packets discarded because of an old name.
         self._cached_ingress.cache_clear()

@@ -46,7 +46,7 @@ API_SERVERS: Final = ObjectKey("default/kubernetes")
 
 
 def service(view: Service) -> Service:
-    """Return a Service with its addresses, ports and policy."""
+    """Return a copy of a Service for the cache, reduced to its addresses, ports and policy."""
     spec = view.spec
     annotations = view.metadata.annotations or {}
     # Other annotations may be long: `kubectl apply` keeps a copy of the whole object in one.
@@ -81,7 +81,7 @@ def _port(name: str, protocol: str, port: int) -> ServicePort:
 
 
 def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
-    """Return an EndpointSlice with its IP family and ports, and the nodes and conditions of its endpoints."""
+    """Return a copy of an EndpointSlice for the cache, reduced to its IP family, ports, and endpoints' nodes and conditions."""
     name = view.service_name
     endpoints = view.endpoints or ()
     if view.key != API_SERVERS:
@@ -115,7 +115,7 @@ def _endpoint(node: str | None, conditions: EndpointConditions) -> Endpoint:
 
 
 def node(view: Node) -> Node:
-    """Return a Node with its labels and addresses, and the conditions and taints that elections read."""
+    """Return a copy of a Node for the cache, reduced to its labels, addresses, and the conditions and taints that elections read."""
     all_conditions = view.status.conditions or ()
     conditions = tuple(_condition(condition) for condition in all_conditions if condition.type in {NETWORK_UNAVAILABLE, READY})
     all_taints = view.spec.taints or ()
@@ -135,12 +135,12 @@ def _condition(condition: Condition) -> Condition:
 
 
 def namespace(view: Namespace) -> Namespace:
-    """Return a Namespace with its labels."""
+    """Return a copy of a Namespace for the cache, reduced to its labels."""
     return Namespace(metadata=_metadata(view.metadata, view.metadata.labels))
 
 
 def status(view: RawObject) -> RawObject:
-    """Return a ServiceL2Status or ServiceBGPStatus with its labels and status."""
+    """Return a copy of a ServiceL2Status or ServiceBGPStatus for the cache, reduced to its labels and status."""
     return RawObject(
         metadata=_metadata(view.metadata, view.metadata.labels, created=view.metadata.creation_timestamp),
         document={"status": view.document["status"]} if "status" in view.document else {},

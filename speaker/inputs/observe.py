@@ -66,7 +66,7 @@ _SERVICE_AS_ENDPOINTS: Final = 40
 
 
 class Observer:
-    """Holds the current World, and updates the parts whose sources changed."""
+    """Holds the speaker's snapshot of the cluster, the World, and updates the parts whose sources have changed."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Observer:
         self.world = World(me, Cluster(honour_exclude_label=honour_exclude_label), excluded=excluded)
 
     def resync(self) -> None:
-        """Convert everything again in the next observe(), because the last one may have failed halfway."""
+        """Make the next observe() rebuild the whole snapshot, because the last one may have failed halfway."""
         self._resync = True
         self._stale_slices.update(self._service_of, self.stores.slices.snapshot())
         self._stale.update(self.world.services, map(ServiceKey, self.stores.services.snapshot()))
@@ -124,7 +124,7 @@ class Observer:
         return self._slices_of.keys()
 
     def prepare(self) -> bool:
-        """Convert some of the changed Services for observe(); return whether none is left.
+        """Parse one batch of changed Services for the next snapshot; return whether none is left.
 
         observe() would convert thousands at once, because an election needs all Services on its IP.
         """
@@ -401,7 +401,7 @@ def _entangled(world: World, before: Cluster, nodes: frozenset[NodeName]) -> set
 def service_of(
     view: objects.Service, slices: Collection[objects.EndpointSlice], lb_class: str, *, count_endpoints: bool = False
 ) -> Service | None:
-    """Convert a Service; None if it is not of type LoadBalancer or has another load balancer class.
+    """Convert a Kubernetes Service to the speaker's model; None if it is no LoadBalancer Service of our class.
 
     With `count_endpoints`, count the endpoints per node if externalTrafficPolicy is Local.
     """
@@ -488,7 +488,7 @@ def _incomplete_nodes(slices: Iterable[objects.EndpointSlice], addresses: Iterab
 
 
 def _one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
-    """Return a count of 1 for each node."""
+    """Return a read-only mapping that gives each of these nodes the weight 1."""
     return MappingProxyType(dict.fromkeys(sorted(nodes), 1))
 
 
@@ -496,7 +496,7 @@ _cached_one_each = lru_cache(maxsize=1 << 10)(_one_each)
 
 
 def _shared_one_each(nodes: frozenset[NodeName]) -> Mapping[NodeName, int]:
-    """Return a count of 1 for each node, as a cached mapping that Services can share.
+    """Return a mapping that gives each node the weight 1, cached so that Services on the same nodes share it.
 
     Most Services run on the same few nodes. A large set is not cached, because it would outlast its Service.
     """
@@ -524,7 +524,7 @@ def _usable(endpoint: objects.Endpoint) -> bool:
 
 
 def node_of(view: objects.Node, keep: Collection[str] | None = None) -> Node:
-    """Convert a Node, with only the labels to `keep` if they are given."""
+    """Convert a Kubernetes Node to the speaker's model, with only the labels to `keep` if they are given."""
     labels = view.metadata.labels or {}
     kept_labels = labels
     if keep is not None:

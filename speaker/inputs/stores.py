@@ -62,7 +62,10 @@ def service_fingerprint(view: objects.Service) -> object:
 
 
 def slice_fingerprint(view: objects.EndpointSlice) -> object:
-    """Return what is cached of an EndpointSlice. Without traffic steering, a Pod that replaces another on its node does not count."""
+    """Return the fields of an EndpointSlice whose change triggers a reconcile.
+
+    Without traffic steering, a Pod that replaces another on its node does not count.
+    """
     return (service_of_slice(view), view.ports, view.endpoints)
 
 
@@ -88,7 +91,7 @@ def config_fingerprint(view: objects.RawObject) -> object:
 
 
 class Stores(msgspec.Struct, frozen=True):
-    """The stores that the reflectors fill."""
+    """The speaker's caches of Kubernetes objects, which its watches fill."""
 
     services: Store[objects.Service] = msgspec.field(default_factory=Store)
     slices: Store[objects.EndpointSlice] = msgspec.field(default_factory=Store)
@@ -207,7 +210,7 @@ def internal_ips(nodes: Store[objects.Node], node: NodeName) -> list[IPAddress]:
 
 
 def probe_port(view: objects.Service) -> int:
-    """Return the first TCP port; 0 if there is none, or if the result of a probe would depend on its source IP."""
+    """Return the Service port for health probes: its first TCP port; 0 if it has none, or treats source IPs differently."""
     if view.spec.session_affinity == "ClientIP" or view.spec.load_balancer_source_ranges:
         return 0
     tcp_ports = (port.port for port in view.spec.ports or () if port.protocol == "TCP")
@@ -215,7 +218,7 @@ def probe_port(view: objects.Service) -> int:
 
 
 def pod_fingerprint(view: objects.Pod) -> object:
-    """Return the part of a speaker's Pod that memberlist follows."""
+    """Return the fields of a speaker Pod whose change matters for joining memberlist."""
     return (view.status.phase, view.status.pod_ip, view.spec.node_name, _is_ready(view))
 
 

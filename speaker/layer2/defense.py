@@ -100,7 +100,10 @@ Effect = Defend | ConflictReport
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """The claims of one host, for /status; `since_s` is the start of the current run of claims."""
+    """A record of one other host's ARP or NDP claims to an IP, for /status.
+
+    `since_s` is the start of the current run of claims.
+    """
 
     interface: str
     count: int
@@ -115,7 +118,7 @@ class Conflict(msgspec.Struct, frozen=True):
 
 
 class _DefendedAddress(msgspec.Struct):
-    """The claims to one IP, and this node's reactions."""
+    """The hosts that claim one of this node's IPs by ARP or NDP, and when this node last reannounced and reported it."""
 
     claimants: dict[bytes, Conflict] = msgspec.field(default_factory=dict)
     """The hosts that claim the IP, by MAC address; the most recent is last."""
@@ -126,11 +129,11 @@ class _DefendedAddress(msgspec.Struct):
     """Whether no claim was fresh any more at the last defense."""
 
     def recent(self, now: float) -> list[bytes]:
-        """Return the hosts whose claims have just settled."""
+        """Return the MAC addresses of the hosts that have claimed the IP within the last _RECENT_S."""
         return [mac for mac, conflict in self.claimants.items() if conflict.last_s > now - _RECENT_S]
 
     def unanswered(self) -> list[bytes]:
-        """Return the hosts that have claimed the IP since its last defense."""
+        """Return the hosts that have claimed the IP since this node last reannounced it."""
         return [mac for mac, conflict in self.claimants.items() if conflict.last_s >= self.defended_at]
 
 
@@ -154,7 +157,7 @@ class Defense:
         """When each unknown claimant counts as foreign."""
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Handle an event and return its effects."""
+        """Process another host's claim to an IP, a lost IP or a membership change; return the announcements and reports due."""
         match event:
             case Claim():
                 self._record(event, now)
@@ -167,7 +170,7 @@ class Defense:
         return self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
-        """Defend against the claims that are due, and report claimants that are still unknown."""
+        """Return the reannouncements of disputed IPs that are due, and conflict reports about hosts that are no speakers."""
         effects: list[Effect] = []
         for address in _expired(self._due, now):
             del self._due[address]
@@ -185,7 +188,7 @@ class Defense:
         return min(first_deadlines, default=None)
 
     def conflicts(self, now: float) -> Mapping[IPAddress, Mapping[bytes, Conflict]]:
-        """The claims of the last hour, by address and MAC address."""
+        """Return the last hour's claims of other hosts to this node's IPs, by IP and MAC address."""
         by_address = {}
         for address, known in self._addresses.items():
             recent = {mac: conflict for mac, conflict in known.claimants.items() if now - conflict.last_s <= FORGET_S}
@@ -231,7 +234,10 @@ class Defense:
         return []
 
     def _defend_interval_s(self, known: _DefendedAddress, now: float) -> float:
-        """Return the rate limit, which is the shorter one if the defense is only against members."""
+        """Return the minimum time between reannouncements of a disputed IP.
+
+        It is shorter if only memberlist members claim it.
+        """
         opponents = known.recent(now)
         if not opponents:  # The defense was postponed, and is against those that still wait for it.
             opponents = known.unanswered()
@@ -240,7 +246,10 @@ class Defense:
         return MEMBER_DEFEND_INTERVAL_S if all_are_members else DEFEND_INTERVAL_S
 
     def _judge_claimants(self, address: IPAddress, now: float) -> list[Effect]:
-        """Report the speakers that keep claiming an IP, and give unknown hosts their time to turn out to be speakers."""
+        """Report the speakers that keep claiming an IP, and schedule a report about each unknown host that does.
+
+        The delay lets an unknown host turn out to be a speaker.
+        """
         known = self._addresses[address]
         effects: list[Effect] = []
         for mac in known.recent(now):
@@ -255,7 +264,7 @@ class Defense:
         return effects
 
     def _still_needs_answer(self, known: _DefendedAddress, mac: bytes, now: float) -> bool:
-        """Return whether to keep a defense that the rate limit postpones.
+        """Return whether a host's claim to an IP still needs a reannouncement, once the rate limit allows one.
 
         A speaker that receives nothing ignores a defense and goes on announcing, so its last claim needs an answer, however late.
         But no late defense follows another: two speakers that are not each other's members would take turns for ever.

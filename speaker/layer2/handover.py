@@ -27,14 +27,17 @@ EARLY_ANNOUNCEMENT_S = 1.0
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """Event: start handing these IPs over to their successors. The `patient` IPs still work here, so they can wait longer."""
+    """Event: these IPs move to other nodes, so keep replying until those announce them.
+
+    The `patient` IPs still work here, so they can wait longer.
+    """
 
     to: Mapping[IPAddress, NodeName]
     patient: AbstractSet[IPAddress] = frozenset()
 
 
 class Cancel(msgspec.Struct, frozen=True):
-    """Event: cancel any handover of these IPs, because this node keeps them or they have no successor."""
+    """Event: stop waiting for other nodes to announce these IPs, because this node keeps them or nobody takes them."""
 
     addresses: frozenset[IPAddress]
 
@@ -90,11 +93,11 @@ class Handover:
 
     @property
     def successors(self) -> Mapping[IPAddress, NodeName]:
-        """The successor of each IP that is being handed over."""
+        """The new owner of each IP that is moving away from this node."""
         return {address: pending.to for address, pending in self._pending.items()}
 
     def handle(self, event: Event, now: float) -> list[Release]:
-        """Handle an event; return the IPs to release."""
+        """Process the start or cancellation of a move, or another node's announcement; return the IPs to stop replying for."""
         released: list[Release] = []
         match event:
             case Begin():
@@ -121,7 +124,7 @@ class Handover:
         return released
 
     def tick(self, now: float) -> list[Release]:
-        """Release the IPs whose successor has timed out."""
+        """Return the IPs to stop replying for, because their new owner has not announced them in time."""
         late = [address for address, pending in self._pending.items() if now >= self._deadline(pending)]
         released = [self._release(address, Cause.SUCCESSOR_SILENT, now) for address in late]
         expired = [address for address, (at, _) in self._announcements.items() if now - at > EARLY_ANNOUNCEMENT_S]

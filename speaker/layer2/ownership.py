@@ -31,11 +31,11 @@ REANNOUNCE_AFTER_S = 0.05
 
 
 class SpeakerSource(Protocol):
-    """The view of the other speakers, provided by gossip/membership.py."""
+    """The interface that provides the current memberlist members; gossip/membership.py implements it."""
 
     @property
     def speakers(self) -> Speakers:
-        """The current view."""
+        """The current snapshot of the memberlist cluster."""
         ...
 
 
@@ -53,17 +53,23 @@ class MoveListener(Protocol):
     """Callbacks by which layer 2 tells traffic steering of IP moves, even those that no local election shows."""
 
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
-        """Register the IPs that are being handed over, which change in place, and the callback that sends queued frames."""
+        """Connect traffic steering to layer 2.
+
+        `handing_over` is a live view of the IPs that are moving to other nodes. `on_release` sends the ARP and NDP frames
+        that waited for nftables rules.
+        """
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
-        """Prepare for another announcement of owned IPs."""
+        """Called before this node announces IPs that it already has again, so that forwarding rules can be loaded first."""
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
         """Record that another speaker has announced an owned IP."""
 
 
 class Ownership:
-    """The IPs of this node. `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
+    """Announces this node's layer 2 IPs, hands them over to other nodes, and defends them against conflicts.
+
+    `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
 
     `repeat_s` is the interval of periodic announcements; 0 disables them. `memberlist` is None if it is disabled.
     `on_announced` is called after the first announcement of each IP.
@@ -120,7 +126,7 @@ class Ownership:
         return self._engine.owned()
 
     def settled(self) -> frozenset[IPAddress]:
-        """Return the owned IPs that are not being handed over."""
+        """Return the IPs that this node announces, without those that are moving to another node."""
         return frozenset(self._engine.owned().keys() - self.handover.successors.keys())
 
     def announced_on(self, interface: InterfaceName) -> Iterable[IPAddress]:
@@ -141,7 +147,7 @@ class Ownership:
         return self._engine.unusable_links()
 
     def set_links(self, links: Sequence[Link]) -> None:
-        """Replace the set of links."""
+        """Pass the node's current interfaces to the ARP and NDP responder."""
         before = self._engine.unusable_links()
         self._engine.set_links(links)
         if self._engine.unusable_links() != before:
@@ -154,7 +160,9 @@ class Ownership:
         sticky: Sequence[Decision],
         patient: AbstractSet[IPAddress] = frozenset(),
     ) -> None:
-        """Apply the plan to these IPs; `successors` names the new owners of those that move to other nodes.
+        """Start or stop announcing these IPs, as their elections demand.
+
+        `successors` names the new owners of those that move to other nodes.
 
         `sticky` are the decisions with a sticky election, changed or not. For `patient`, see handover.py.
         """
@@ -173,7 +181,10 @@ class Ownership:
             self._update_sticky(sticky)
 
     def _change(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], handovers: Begin) -> None:
-        """Take over and withdraw IPs; those with a successor are handed over instead."""
+        """Start and stop answering ARP and NDP for IPs.
+
+        One that moves to another node is answered until that node announces it.
+        """
         now = self._loop.time()
         reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self.handover]
         self.handover.handle(Cancel(frozenset(changes)), now)
@@ -206,7 +217,10 @@ class Ownership:
                 self._memberlist.send_info(node)
 
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
-        """Hand these IPs over; return when each is announced or has timed out. Replies for other IPs continue until close()."""
+        """Wait until other nodes have announced these IPs or a timeout expires, and keep replying for them meanwhile.
+
+        Replies for other IPs continue until close().
+        """
         self._handed_over.clear()
         owned = self._engine.owned()
         to = {address: successor for address, successor in successors.items() if address in owned}
@@ -223,7 +237,7 @@ class Ownership:
         self._engine.close()
 
     def observe_speakers(self, speakers: Speakers) -> None:
-        """Pass the current speakers to the IP defense, so that it can attribute a claim to one that has just left."""
+        """Update the known speakers for IP conflict handling, so that one that has just left is not taken for a foreign host."""
         self._defend(self.defense.handle(speakers, self._loop.time()))
 
     def reannounce_after_partition(self, healed_partitions: int) -> None:
@@ -241,12 +255,12 @@ class Ownership:
             self._moves.announcing(addresses)
 
     def announced_as_stand_in(self, address: IPAddress) -> None:
-        """Take note that this host has announced an IP for another node, which ends its handover."""
+        """Stop replying for a moving IP, because this host has announced it on behalf of a node whose speaker restarts."""
         if address in self.handover:
             self._release(self.handover.handle(AnnouncementReceived(address), self._loop.time()))
 
     def on_claim(self, claimed: Claimed) -> None:
-        """Handle a claim of an owned IP by another host; called by the engine."""
+        """Process another host's ARP or NDP claim to one of this node's IPs: it completes a planned move, or is a conflict."""
         now, speakers = self._loop.time(), self._gossip.speakers
         disputed = claimed.address not in self.handover
         by = speakers.node_of.get(claimed.mac)
@@ -259,7 +273,7 @@ class Ownership:
             self._defend([*known, *self.defense.handle(Claim(claimed.address, claimed.mac, claimed.interface), now)])
 
     def _defend(self, effects: Iterable[Effect]) -> None:
-        """Send defending announcements and queue conflict reports."""
+        """Reannounce the IPs that other hosts have claimed, and queue the conflict reports."""
         defended = [one.address for one in effects if isinstance(one, Defend)]
         if defended:
             self._engine.announce(defended, once=True)
@@ -288,7 +302,7 @@ class Ownership:
             self._handed_over.set()
 
     def _update_sticky(self, sticky: Sequence[Decision]) -> None:
-        """Record the preferred node of each sticky IP, and claim those that this node announces."""
+        """For IPs in sticky election mode, record whether this node is preferred, and gossip those that it announces."""
         now = self._loop.time()
         for one in sticky:
             self.sticky_table.prefer(one.sticky_ips[0], now, me=one.preferred == self.sticky_table.me)

@@ -55,11 +55,11 @@ class StartTimeout:
 
     @property
     def seconds(self) -> float:
-        """The time for the next attempt."""
+        """The timeout for the next attempt to start the program."""
         return START_TIMEOUTS_S[self._step]
 
     def grow(self) -> None:
-        """Record that an attempt has timed out."""
+        """Lengthen the timeout, because an attempt to start the program has timed out."""
         self._step = min(self._step + 1, len(START_TIMEOUTS_S) - 1)
 
 
@@ -73,7 +73,7 @@ class Program(Protocol):
         """Write the configuration file."""
 
     def start(self, name: bytes) -> None:
-        """Start a program whose pipes come from helper_pipes()."""
+        """Start a program, such as ExaBGP, that passes its API pipes back later through helper_pipes()."""
 
     async def helper_pipes(
         self, line_max: int, opened: contextlib.ExitStack, group: asyncio.TaskGroup, timeout_s: float
@@ -88,10 +88,10 @@ class Program(Protocol):
 
 
 class Programs(Protocol):
-    """Starts programs, as a Spawner does."""
+    """The interface for starting child processes. Spawner implements it."""
 
     def child(self) -> AbstractAsyncContextManager[Program]:
-        """Provide a program while the body runs, and kill it afterwards."""
+        """Return a context manager with a child process that can be started, and is killed on exit."""
 
 
 class Child:
@@ -228,7 +228,7 @@ class Spawner(msgspec.Struct, frozen=True):
 
     @asynccontextmanager
     async def child(self) -> AsyncIterator[Child]:
-        """Provide a child while the body runs."""
+        """Return a context manager with a child process that can be started, and is ended on exit."""
         stderr, child_stderr = socket.socketpair()
         with stderr, child_stderr:
             async with self._connected(child_stderr) as connection:
@@ -297,14 +297,14 @@ class Spawner(msgspec.Struct, frozen=True):
 
 
 async def _until_closed(helper: socket.socket) -> None:
-    """Wait until the helper ends. ExaBGP itself notices that only at the next command."""
+    """Raise LostError when ExaBGP's API helper process exits. ExaBGP itself notices that only at the next command."""
     helper.setblocking(False)
     await asyncio.get_running_loop().sock_recv(helper, 1)
     raise LostError("API helper exited")
 
 
 async def _reap(process: asyncio.subprocess.Process) -> None:
-    """Return when a process has ended; kill it if it does not end, or if the caller is cancelled."""
+    """Wait for a process to exit; kill it if it does not, or if the caller is cancelled."""
     ends = asyncio.create_task(process.wait())
     try:
         await asyncio.wait([ends], timeout=EXIT_TIMEOUT_S)  # asyncio.timeout() does not work in a cancelled task.

@@ -52,7 +52,7 @@ ENVIRONMENT = {
 
 
 def is_valid_request(message: bytes, descriptors: int, *, started: bool) -> bool:
-    """Return whether a request is valid now: one child per connection, with all its descriptors."""
+    """Return whether a request to the spawner is valid: it has all its file descriptors, and starts no second child."""
     return REQUESTS.get(message) == descriptors and not (started and message != b"configure")
 
 
@@ -63,7 +63,7 @@ def command(child: bytes, folder: str) -> list[str]:
 
 
 class _Server:
-    """Serves the speakers' connections. Each goes through three states.
+    """The server that starts child processes for speakers. Each connection goes through three states.
 
         idle      it has no child yet
         running   its child runs
@@ -199,7 +199,7 @@ class _ExaBgp:
         """The process id of the preloaded instance, and the socket on which it awaits GO."""
 
     def start(self, stderr: int) -> int:
-        """Start the waiting ExaBGP; return its process id."""
+        """Tell the preloaded ExaBGP process to start, spawning one if necessary; return its process id."""
         child, ours = self._waiting or self._spawn_waiting(stderr)
         self._waiting = None
         with ours, contextlib.suppress(ConnectionError):  # It has already exited, which is handled like any other exit.

@@ -101,7 +101,7 @@ class BgpReport:
         self._reporter.plan_complete()
 
     def problems(self, problems: Sequence[Problem]) -> None:
-        """Log new problems and emit them as Events on the BGPPeer, except for a router that is not discovered yet."""
+        """Log new configuration problems of BGPPeers and emit them as Events, except for a router that is not discovered yet."""
         for problem in problems:
             if problem in self._reported_problems or problem.code == NO_ROUTER:
                 continue
@@ -138,7 +138,7 @@ class BgpReport:
         self._emit(peer, "BFDSessionDown", f"BFD is down, so only the BGP hold timer detects failures: {cause}")
 
     def converged(self, took_s: float) -> None:
-        """Record how long a change took."""
+        """Record in a metric how long ExaBGP took to acknowledge a change of routes."""
         self._metrics.bgp_convergence.observe(took_s)
 
     def _emit(self, peer: str, reason: str, note: str, kind: EventType = "Warning") -> None:

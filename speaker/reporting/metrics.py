@@ -218,7 +218,7 @@ class Metrics:
             self._failover.labels("decide").observe(took_s)
 
     def first_announced(self, address: IPAddress, took_s: float) -> None:
-        """Record the time from that decision to the first announcement of an address."""
+        """Record the time from the decision to take over an IP to its first announcement."""
         self.outages.announced(address, time.monotonic(), time.time())
         if address in self._failing_over:
             self._failing_over.discard(address)

@@ -55,20 +55,20 @@ def status_fingerprint(view: RawObject) -> object:
 
 
 class Create(msgspec.Struct, frozen=True):
-    """Create the object, then write its status."""
+    """An API write that creates a ServiceL2Status or ServiceBGPStatus, and then sets its status."""
 
     status: Mapping[str, Any]
 
 
 class Write(msgspec.Struct, frozen=True):
-    """Write the status of an object that exists."""
+    """An API write that updates an existing ServiceL2Status or ServiceBGPStatus."""
 
     name: str
     status: Mapping[str, Any]
 
 
 class Delete(msgspec.Struct, frozen=True):
-    """Delete an object."""
+    """An API write that deletes a ServiceL2Status or ServiceBGPStatus."""
 
     name: str
 
@@ -314,7 +314,7 @@ class StatusReporter:
             self._cleaner.request("of other nodes")
 
     def _record(self, key: ObjectKey, view: RawObject | None) -> set[ServiceKey]:
-        """Record a version of an object, or its deletion; return the Services that it was or is about."""
+        """Update the cache with a status object's new version or its deletion; return the Services that it was or is about."""
         before = self._service_of.get(key)
         after = None if view is None else service_of_status(view)
         if before is not None:

@@ -81,7 +81,7 @@ class ApiSubsystem:
         )
 
     def tasks(self) -> Tasks:
-        """Return the tasks that write to the API server."""
+        """Return the background tasks that write Events and status objects to the API server, by name."""
         return {
             "events": self.recorder.run,
             "status": self.l2_status.run,

@@ -28,7 +28,7 @@ class BfdSubsystem:
         self._loaded = asyncio.Event()
 
     def want(self, peerings: Sequence[Peering]) -> None:
-        """Watch the paths to those of these peers that have a BFD profile."""
+        """Configure a BFD session for each of these BGP peers that has a BFDProfile, loading BFD at the first."""
         if self.watch is None:
             if all(peering.bfd is None for peering in peerings):
                 return

@@ -84,7 +84,10 @@ class BgpSubsystem:
         return any(peering.neighbor.graceful_restart_s for peering in peerings)
 
     async def leave(self, departure: Departure) -> None:
-        """End the sessions."""
+        """Shut the BGP sessions down.
+
+        `departure`, the reason why the speaker stops, decides whether routers may retain the routes.
+        """
         may_retain_routes = departure.retains_routes or not self.has_graceful_restart
         await self.announcer.leave(restarting=may_retain_routes)
         # BFD ends last, or the routers would drop the routes that they are to retain. It announces a planned stop

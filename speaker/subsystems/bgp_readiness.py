@@ -42,7 +42,7 @@ class BgpReadiness:
         self._logged = ""
 
     def pending(self) -> str:
-        """Return what BGP waits for; empty if no further session can be expected."""
+        """Return what BGP still needs before the speaker is Ready; empty if no further session can be expected."""
         if not self._observer.stores.bgp_known:
             return _NO_CONFIGURATION
         peering_set = self._announcer.peering_set
@@ -52,7 +52,10 @@ class BgpReadiness:
         return f"waiting for BGP sessions: {', '.join(waiting)}" if waiting else ""
 
     def lost(self) -> str:
-        """Return why the rollout must stop at this speaker. An empty string makes the speaker Ready."""
+        """Return a message if this new speaker has lost a BGP session, which must stop the rollout.
+
+        An empty string makes the speaker Ready.
+        """
         is_configured = self._observer.stores.bgp_known
         reason = self._lost_sessions() if is_configured else self._lost_configuration()
         if reason not in {"", _OTHERS_UNKNOWN, self._logged}:

@@ -21,7 +21,7 @@ Tasks: TypeAlias = dict[str, Callable[[], Awaitable[object]]]
 
 
 class Context:
-    """The settings, edges and state that several subsystems need."""
+    """The settings, I/O interfaces and state that the speaker's subsystems share."""
 
     def __init__(self, settings: Settings, edges: Edges, namespace: str) -> None:
         self.settings = settings

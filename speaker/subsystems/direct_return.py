@@ -31,11 +31,14 @@ class DirectReturnSubsystem:
 
     @property
     def shares(self) -> Mapping[IPAddress, Shares]:
-        """The shares of each IP. The mapping stays the same object until its content changes."""
+        """How direct server return divides each IP's connections among the nodes.
+
+        The mapping stays the same object until its content changes.
+        """
         return _NO_SHARES if self._part is None else self._part.shares
 
     def has_work(self) -> bool:
-        """Return whether the shares of some Service may be out of date."""
+        """Return whether the division of some Service's connections among the nodes has yet to be recomputed."""
         return self._part is not None and bool(self._part.pending)
 
     def services_changed(self, changed: Collection[ServiceKey]) -> None:
@@ -45,7 +48,7 @@ class DirectReturnSubsystem:
             self._is_wanted = any(services[key].direct_return for key in changed if key in services)
 
     def sync(self, decided: Collection[ServiceKey]) -> None:
-        """Recompute the shares of the Services that were just decided, and of one batch of others."""
+        """Recompute how connections are divided among the nodes, for the Services in `decided` and one batch of others."""
         if not self._is_wanted:
             return
         context = self._context

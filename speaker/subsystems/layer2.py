@@ -123,19 +123,19 @@ class Layer2Subsystem(Follower):
         )
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Wake the tasks that sleep until the pools change."""
+        """Wake the ping responder and the ARP request sampler if the configuration has changed."""
         if self._config() is not self._followed_config:
             self._followed_config = self._config()
             self._pings.config_changed.set()
             self.request_sampler.config_changed.set()
 
     def after_announcing(self, changes: Sequence[Change]) -> None:
-        """Pass the changed decisions to the stand-in, which may be answering for a restarting speaker's IPs."""
+        """Update the IPs that this node answers for on behalf of a node whose speaker restarts."""
         if self.stand_ins is not None and changes:
             self.stand_ins.follow((change.key, change.after) for change in changes)
 
     def _announced(self, address: IPAddress) -> None:
-        """Tell the stand-in that this node has announced an IP.
+        """Tell the responder that acts for a restarting speaker that this node has announced an IP for itself.
 
         A stand-in has a second responder, and the two do not hear each other's frames.
         """
@@ -154,7 +154,10 @@ class Layer2Subsystem(Follower):
         return own_macs | self._speaker_source.speakers.joined_macs()
 
     def _recheck(self, address: IPAddress) -> None:
-        """Have an IP decided again. The checks cannot call `admission` directly, because they are built before it."""
+        """Schedule a new decision on whether to announce an IP.
+
+        The checks cannot call `admission` directly, because they are built before it.
+        """
         self.admission.recheck(address)
 
     def _own_ips(self) -> list[IPAddress]:
@@ -177,7 +180,7 @@ class Layer2Subsystem(Follower):
         )
 
     def tasks(self) -> Tasks:
-        """Return the tasks. The responder needs none: it runs in socket and timer callbacks."""
+        """Return the background tasks of layer 2, by name. The responder needs none: it runs in socket and timer callbacks."""
         context = self._context
         api = self._api
         warn_on_node = partial(node_events.warn, api.recorder, context.me)
@@ -200,7 +203,7 @@ class Layer2Subsystem(Follower):
         return tasks
 
     async def keep_ips(self, stopping: Stopping, shuts_down: Awaitable[bool] | None = None) -> bool:
-        """Return whether a peer now answers for the IPs that this node keeps, until its next speaker does."""
+        """Ask another speaker to answer ARP and NDP for this node during its restart; return whether one does."""
         return self.stand_ins is not None and await self.stand_ins.find_stand_in(stopping, shuts_down)
 
     def close(self) -> None:

@@ -207,7 +207,10 @@ class MembershipSubsystem(Follower):
         return {"pods": pods}
 
     def tasks(self, caches_synced: asyncio.Event) -> Tasks:
-        """Return the tasks. memberlist joins only after `caches_synced` is set."""
+        """Return the background tasks of memberlist and node health, by name.
+
+        memberlist joins only after `caches_synced` is set.
+        """
         tasks: Tasks = {}
         if self.checks is not None:
             tasks["kube-proxy-check"] = self.checks.poll_kube_proxy

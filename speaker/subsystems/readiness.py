@@ -10,8 +10,10 @@ BGP_WAIT_S: Final = 30.0
 
 
 class Readiness:
-    """Waits for the speaker's first decisions, for a limited time for BGP, and without a limit for sessions that are lost.
+    """The speaker's readiness check.
 
+    It waits for the first decisions, for a limited time for BGP, and without a limit for sessions that the restart has
+    lost.
     The callbacks `plan`, `bgp` and `lost` return what they still wait for, or an empty string.
     """
 

@@ -17,8 +17,9 @@ from speaker.subsystems.membership import MembershipSubsystem
 
 
 class ReturnPathSubsystem(Follower):
-    """Loads and runs the return path once an L2Advertisement has a gateway, or old rules need cleaning up.
+    """Routes replies through a service VLAN's gateway.
 
+    It loads once an L2Advertisement has a gateway, or old rules need cleaning up.
     Keep run() running.
     """
 
@@ -36,7 +37,7 @@ class ReturnPathSubsystem(Follower):
             membership.memberlist.prerequisites.append(self._settled)
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Start the return path at the first L2Advertisement with a gateway, and after that wake it for each snapshot."""
+        """Start the routing of replies once an L2Advertisement names a gateway, and after that wake it for each snapshot."""
         advertisements = self._api.observer.world.cluster.config.l2_advertisements
         if self._part is not None:
             self._part.world_changed.set()
@@ -44,7 +45,7 @@ class ReturnPathSubsystem(Follower):
             self._wanted.set()
 
     async def run(self, caches_synced: asyncio.Event) -> None:
-        """Wait until the return path is needed, and then run it until cancelled."""
+        """Wait until replies must be routed through an L2Advertisement's gateway, and then maintain those routes until cancelled."""
         self._settled.clear()
         await caches_synced.wait()
         try:
@@ -92,7 +93,10 @@ class ReturnPathSubsystem(Follower):
         yield from self._ownership.announced_on(interface)
 
     async def stop(self, *, replaced: bool) -> None:
-        """Remove everything, unless another speaker will take this one's place. Call it after run() is cancelled."""
+        """Remove the routing rules and routes for replies, unless another speaker will take this one's place.
+
+        Call it after run() is cancelled.
+        """
         if self._part is not None or (not replaced and await self._may_have_old_rules()):
             await self._load().stop(replaced=replaced)
 

@@ -87,7 +87,7 @@ class SteeringSubsystem:
 
 
 class SteeringFollower(Follower):
-    """Passes the decisions to traffic steering, with each node's share of the IPs that have direct server return.
+    """The reconcile hook that passes election results, and direct server return's division of connections, to traffic steering.
 
     The shares are kept without `steering` too, because Events and /status say why an annotated Service has none.
     """
@@ -102,15 +102,15 @@ class SteeringFollower(Follower):
         return self._steering is not None
 
     def has_work(self) -> bool:
-        """Return whether direct server return has further batches of shares to compute."""
+        """Return whether direct server return has further batches of Services to recompute."""
         return self._direct_return.has_work()
 
     def observed(self, changed: Collection[ServiceKey], bgp_sessions: Mapping[str, bool]) -> None:
-        """Look for the first Service with direct server return."""
+        """Enable direct server return if one of the changed Services asks for it."""
         self._direct_return.services_changed(changed)
 
     def before_announcing(self, services: Sequence[ServiceKey], changes: Sequence[Change], *, all_decided: bool) -> None:
-        """Recompute the shares, and pass the decisions to traffic steering.
+        """Recompute direct server return for these Services, and pass their election results to traffic steering.
 
         Steering comes first, because it delays an announcement until its forwarding rules are loaded.
         """

@@ -41,13 +41,16 @@ class AsymmetricRoutes:
         self._search_ended = asyncio.Event()
 
     async def refresh(self) -> None:
-        """Ask for a search, and wait for up to WAIT_S. A longer one goes on, and updates `latest` when it ends."""
+        """Request a new check for asymmetric routes, and wait for up to WAIT_S.
+
+        A longer check goes on, and updates `latest` when it ends.
+        """
         self._search_ended.clear()
         self._search_requested.set()
         await wait_until(self._search_ended, asyncio.get_running_loop().time() + WAIT_S)
 
     async def run(self) -> None:
-        """Run one search at a time, until cancelled."""
+        """Check for asymmetric routes whenever refresh() asks, one check at a time, until cancelled."""
         while True:
             await self._search_requested.wait()
             await self._search()

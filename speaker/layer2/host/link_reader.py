@@ -99,7 +99,7 @@ class LinkSource(Protocol):
 
 
 class LinkReader:
-    """The LinkSource of this network namespace. The parameters are for tests."""
+    """Reads this network namespace's interfaces, addresses and gateways over netlink. The parameters are for tests."""
 
     _listener: LinkListener
     _log: Logger
@@ -151,7 +151,7 @@ class LinkReader:
                     self._failovers += message.get_attr("IFLA_EVENT") in FAILOVER_EVENTS
 
     def _apply(self, links: Mapping[int, Link], message: Mapping[str, Any]) -> Mapping[int, Link]:
-        """Apply one message. A failure to process it affects only its interface."""
+        """Return the interfaces after one netlink message. A failure to process it affects only its interface."""
         self._messages += 1
         try:
             return apply_message(links, message, self._messages)

@@ -46,7 +46,7 @@ def _is_host_address(address: InterfaceAddress) -> bool:
 
 
 class LinkWatch:
-    """The links that `source` reports, by default those of this network namespace; run() keeps them up to date."""
+    """This node's current network interfaces and addresses. run() keeps them up to date from `source`, by default netlink."""
 
     def __init__(self, dirty: asyncio.Event, log: Logger, source: LinkSource | None = None) -> None:
         self._source = source or LinkReader()

@@ -112,7 +112,7 @@ class ProbeScheduler:
                 yield name, one.address
 
     def receive(self, interface: InterfaceName, message: Message, now: float) -> list[Effect]:
-        """Handle a message from another host; return the result if it ends probing."""
+        """Match a received ARP or NDP message against the pending probes; return the result if it ends one."""
         packed, mac = _claimed_address(message, probes=not self._schedule.collect_all)
         one = self._pending.get(packed)
         if one is None or interface not in one.interfaces:

@@ -67,7 +67,7 @@ class AddressProber:
         self._sockets.close()
 
     def _step_soon(self) -> None:
-        """Defer the next step to the next event loop iteration, so that one filter covers all new probes."""
+        """Schedule sending for the next event loop iteration, so that one socket filter update covers all new probes."""
         self._timer.no_later_than(self._loop.time())
 
     def _step(self) -> None:

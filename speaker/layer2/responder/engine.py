@@ -122,13 +122,13 @@ class ResponderEngine:
         return self._responder.owned()
 
     def active_on(self, name: InterfaceName) -> Iterable[IPAddress]:
-        """Yield the owned IPs for which this interface is the active responder, and whose frames are not held back."""
+        """Yield the IPs for which this interface answers ARP or NDP now, except those that wait for forwarding rules."""
         for address, allowed in self.owned().items() if name in self._links else ():
             if name in allowed and not self._is_held(address) and self._segments.active(name, address, allowed).name == name:
                 yield address
 
     def shared_segments(self) -> list[tuple[Link, Link]]:
-        """Return each interface with each that is known to be in its segment."""
+        """Return the pairs of this node's interfaces that are known to be in the same layer 2 segment."""
         return [
             (link, self._links[other])
             for name, link in self._links.items()
@@ -140,7 +140,10 @@ class ResponderEngine:
         return {name: why for name, (_, why) in self._unusable.items()}
 
     def set_links(self, links: Sequence[Link]) -> None:
-        """Use the links that may announce and close the others. Above the limit the oldest win, so physical NICs come first."""
+        """Open sockets on the interfaces that can announce, and close the others.
+
+        Above MAX_INTERFACES the oldest win, so physical NICs come first.
+        """
         usable = {link.name: link for link in links if interfaces.unusable_reason(link) is None}
         for name in sorted(self._open.keys() - usable.keys()):
             self._close(name)
@@ -219,7 +222,10 @@ class ResponderEngine:
         self._unusable.pop(link.name, None)
 
     def own(self, changes: Mapping[IPAddress, frozenset[InterfaceName]]) -> None:
-        """Take and withdraw addresses; the first announcements are sent before this returns."""
+        """Set the interfaces on which each of these IPs is announced; none withdraws it.
+
+        The first announcements are sent before this returns.
+        """
         before = self._responder.owned()
         touched: set[InterfaceName] = set()
         narrowed: list[IPAddress] = []
@@ -246,7 +252,7 @@ class ResponderEngine:
         self._perform(self._responder.handle(Reannounce(again, once), self._loop.time()), ())
 
     def send_held(self) -> None:
-        """Send the frames that no longer have to wait, unless their IP was given up meanwhile."""
+        """Send the ARP and NDP frames that were queued until forwarding rules were loaded, unless their IP was withdrawn meanwhile."""
         held, self._held = self._held.values(), {}
         for effect, unicast in held:
             if self._is_current(effect):
@@ -287,7 +293,10 @@ class ResponderEngine:
         self._timer.no_later_than(self._responder.wake_at())
 
     def _set_filter(self, key: Key, targets: Sequence[bytes]) -> None:
-        """Set the filter. Many IPs get a coarse one until the set has stopped changing for a moment."""
+        """Set a socket's BPF filter to pass requests for these IPs.
+
+        Many IPs first get an approximate filter, until the set has stopped changing for a moment.
+        """
         coarse = len(targets) > PRECISE_FILTER_MAX
         try:
             if not self._sockets.listen(key, targets, coarse=coarse):
@@ -299,7 +308,10 @@ class ResponderEngine:
             self._coarse_timer.set(self._loop.time() + PRECISE_AFTER_S)
 
     def _refine_filter(self) -> None:
-        """Make one coarse filter precise. Each takes milliseconds, so the next one is scheduled separately."""
+        """Replace one socket's approximate BPF filter with an exact one.
+
+        Each takes milliseconds, so the next is scheduled separately.
+        """
         key = next(iter(self._coarse))
         targets = self._coarse.pop(key)
         if key in self._sockets:

@@ -44,7 +44,7 @@ class RequestTap(Protocol):
 
 
 class SocketTap:
-    """The RequestTap of this network namespace. Raises PermissionError without CAP_NET_RAW."""
+    """Queues ARP requests in a packet socket on all interfaces. Raises PermissionError without CAP_NET_RAW."""
 
     def __init__(self) -> None:
         with contextlib.ExitStack() as on_error:
@@ -53,7 +53,7 @@ class SocketTap:
             on_error.pop_all()
 
     def set_ranges(self, ranges: Sequence[tuple[int, int]]) -> None:
-        """Replace the kernel's filter."""
+        """Set the socket's BPF filter to pass only ARP requests for these IPv4 ranges."""
         attach(self._socket, bpf.restrict_to_link(bpf.arp_request_filter(ranges, max_instructions())))
 
     def frames(self) -> Iterator[bytes]:
@@ -66,7 +66,7 @@ class SocketTap:
 
 
 class RequestSampler:
-    """The recently requested IPs. `config` returns the current configuration, whose pools are sampled.
+    """Tracks the pool IPs for which clients have recently sent ARP requests. `config` returns the current configuration.
 
     Set `config_changed` after a change of it.
     """
@@ -112,7 +112,7 @@ class RequestSampler:
         tap.set_ranges(ranges)
 
     def _sample(self) -> bool:
-        """Read the buffer; return whether it had any request."""
+        """Record the targets of the queued ARP requests; return whether there were any."""
         if self._tap is None:
             return False
         frames = list(self._tap.frames())

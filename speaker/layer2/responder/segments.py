@@ -64,7 +64,7 @@ class Segments:
         """Since when an interface in a shared segment has received requests that no other one did."""
 
     def update(self, links: Mapping[InterfaceName, Link]) -> None:
-        """Use these interfaces. One that lost its carrier may be plugged into another segment next."""
+        """Set the node's interfaces, and forget the segment of each without carrier: it may be plugged in elsewhere next."""
         self._links = links
         self._links_by_mac = {}
         for link in links.values():
@@ -85,7 +85,7 @@ class Segments:
         return max(candidates, key=lambda link: preference(link, address))
 
     def observe(self, name: InterfaceName, message: Message, now: float) -> bool:
-        """Learn from a received message; return whether it revealed a shared segment."""
+        """Check whether a received ARP or NDP message shows two local interfaces to be in one segment; return whether that is new."""
         if len(self._links) < 2 or is_unicast(message):
             return False
         other = self._partner(name, message, now)

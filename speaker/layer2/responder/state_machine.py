@@ -163,7 +163,7 @@ class _ResponderInterface(msgspec.Struct):
     """The end of the pause that follows STEP_ADDRESSES announcements."""
 
     def is_in_burst(self, address: IPAddress) -> bool:
-        """Return whether a round of the IP's burst is still to come."""
+        """Return whether the IP's initial series of gratuitous announcements is still in progress."""
         upcoming = self.next_announcement.get(address)
         return upcoming is not None and upcoming.round < ANNOUNCE_ROUNDS
 
@@ -190,7 +190,7 @@ class Responder:
         self._sequence = count()
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """Handle an event; return the claims noticed and the frames to send at once, in order."""
+        """Process a received message, or a change of IPs or interfaces; return the frames to send and other hosts' claims, in order."""
         match event:
             case MessageReceived():
                 return self._receive(event)
@@ -395,7 +395,7 @@ class Responder:
 
 
 def _announcements(port: _ResponderInterface, address: IPAddress) -> list[tuple[FrameKind, bytes]]:
-    """Return the frames of one round for an address: both forms of gratuitous ARP, or one advertisement."""
+    """Return the frames that announce an IP once: both forms of gratuitous ARP, or one Neighbor Advertisement."""
     if isinstance(address, IPv4Address):
         return [
             (FrameKind.GRATUITOUS_REQUEST, arp.announcement(port.state.mac, address, arp.REQUEST)),
