@@ -190,7 +190,7 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
         arguments=tuple(map(str, container.get("args") or ())),
         image=str(container.get("image") or ""),
         running=speaker_running(pod),
-        problem=sanitize(pod_problem(status), MESSAGE_MAX),
+        problem=sanitize(_daemon_problem(status, container), MESSAGE_MAX),
         meant_for=_meant_for(spec),
         owner=owner_of(pod),
         revision=str(labels.get(REVISION_LABEL) or ""),
@@ -239,6 +239,14 @@ def _status_port(container: Mapping[str, Any]) -> int:
         if name in numbers:
             return int(numbers[name])
     return 0
+
+
+def _daemon_problem(status: Mapping[str, Any], container: Mapping[str, Any]) -> str:
+    """Return why a daemon does not run. For an image without a registry, the kubelet's message hides the remedy."""
+    problem = pod_problem(status)
+    if "ImagePull" in problem and str(container.get("image")).startswith("localhost/"):
+        return f"its node lacks the image (load it there, as with `make deploy NODES=…`); {problem}"
+    return problem
 
 
 def pod_problem(status: Mapping[str, Any]) -> str:

@@ -219,5 +219,6 @@ def test_a_run_that_would_cost_a_service_fails(empty_cluster: Cluster, clone: Cl
 
     clone.values.write_text("speaker: {extraArgs: [--port=none]}")
     printed = clone.deploy(USUAL, FAILED)
+    assert 'nodeSelector: {"kubernetes.io/hostname": "n1"} → (unset)' in printed
     assert "keeps crashing" in printed
     assert "To roll back" in printed

@@ -31,17 +31,21 @@ class Baseline(msgspec.Struct, frozen=True):
     announced: dict[str, Announcement]
 
 
-def read(cluster: Cluster, namespace: str) -> dict[str, Announcement]:
-    """Return the announced Services by namespace/name."""
+def read(cluster: Cluster, namespace: str) -> tuple[dict[str, Announcement], list[str]]:
+    """Return the announced Services by namespace/name, and those whose state is unknown."""
     command = cluster.lbctl("services", "-A", "--metallb-namespace", namespace, "-o", "json")
     result = shell.attempt(command, timeout_s=shell.CHANGE_TIMEOUT_S)
     if not result.stdout.startswith("["):
         raise DeployError(f"cannot read the Services: {shell.complaint(result)}", "`lbctl doctor` says why.", command)
     announced = {}
+    unknown = []
     for row in json.loads(result.stdout):
-        if row["nodes"] and row["status"] in {ANNOUNCED, "Broken"}:
-            announced[f"{row['namespace']}/{row['name']}"] = Announcement(frozenset(row["addresses"]), row["status"])
-    return announced
+        key = f"{row['namespace']}/{row['name']}"
+        if row["status"] == "Unknown":
+            unknown.append(key)
+        elif row["nodes"] and row["status"] in {ANNOUNCED, "Broken"}:
+            announced[key] = Announcement(frozenset(row["addresses"]), row["status"])
+    return announced, unknown
 
 
 def lost(before: Mapping[str, Announcement], now: Mapping[str, Announcement]) -> list[str]:
@@ -59,7 +63,8 @@ def require_kept(cluster: Cluster, namespace: str, baseline: Baseline, skipped: 
     deadline = time.monotonic() + PATIENCE_S
     while True:
         wanted = set(map(services.key, services.load_balancers(cluster))).difference(skipped)
-        missing = [key for key in lost(baseline.announced, read(cluster, namespace)) if key in wanted]
+        announced, _ = read(cluster, namespace)
+        missing = [key for key in lost(baseline.announced, announced) if key in wanted]
         if not missing:
             return
         if time.monotonic() >= deadline:

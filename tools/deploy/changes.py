@@ -51,6 +51,7 @@ def carry_out(plan: Plan, options: Options) -> None:
             error.remedy += f"\nTo roll back, run `helm rollback {release.name} {baseline.revision} -n {release.namespace}`."
         raise
     plan.record.unconfirmed = None
+    plan.record.confirmed_values = plan.record.values
     plan.store.write(plan.record)
     _report(plan, options, tag, healthy=healthy)
 
@@ -67,8 +68,8 @@ def _provide_image(plan: Plan) -> str:
     shell.step(f"Delivering {name}")
     plan.destination.deliver(build)
 
-    template = plan.pods.get("speaker") or plan.pods.get("controller")
-    if template:
+    if plan.trial_nodes:
+        template = plan.pods.get("speaker") or plan.pods["controller"]
         shell.step(f"Trying the image on {nodes.names(plan.trial_nodes)}")
         node_names = [node.name for node in plan.trial_nodes]
         try:
@@ -84,7 +85,9 @@ def _baseline(plan: Plan) -> Baseline:
     release = plan.release
     if not release.exists:
         return Baseline(0, {})
-    announced = announcements.read(plan.cluster, release.namespace)
+    announced, unknown = announcements.read(plan.cluster, release.namespace)
+    if unknown:
+        shell.note(f"WARNING: lbctl cannot tell whether these are announced, so they go unchecked: {', '.join(unknown)}")
     earlier = plan.record.unconfirmed
     if earlier and plan.record.revision == release.revision:
         return Baseline(earlier.revision, announced | earlier.announced)
@@ -104,6 +107,7 @@ def _run_helm(plan: Plan, tag: str, baseline: Baseline) -> None:
         if revision != plan.release.revision:
             plan.record.values = values.users_part(values.parse(plan.values))
             plan.record.revision = revision
+            plan.record.server = plan.cluster.server
             plan.record.unconfirmed = baseline
             plan.store.write(plan.record)
 

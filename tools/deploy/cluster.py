@@ -18,6 +18,7 @@ from tools.deploy import shell
 from tools.deploy.shell import DeployError
 
 CLIENTS: Final = ("kubectl", "helm")
+FIELD_MANAGER: Final = "make-deploy"
 CONNECT_TIMEOUT_S: Final = 15
 LBCTL: Final = Path(shell.PYTHON).with_name("lbctl")
 USERS_PATH: Final = os.environ.get("PATH")
@@ -32,6 +33,7 @@ class Cluster:
     """The cluster of a kubeconfig context."""
 
     context: str
+    server: str = ""
 
     def kubectl(self, *arguments: str | Path) -> shell.Command:
         """Return a command line of kubectl."""
@@ -141,7 +143,7 @@ def connect(wanted: str) -> Cluster:
     if not server:
         raise DeployError(f"context {name} names no API server", f"Correct the kubeconfig, or {choose}")
     shell.step(f"Checking context {name}, API server {server}")
-    cluster = Cluster(name)
+    cluster = Cluster(name, server)
     shell.output(
         cluster.kubectl("get", "--raw", "/api", f"--request-timeout={CONNECT_TIMEOUT_S}s"),
         f"cannot use the API server of context {name}",

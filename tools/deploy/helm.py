@@ -12,7 +12,7 @@ from typing import Final
 from config import yaml_text
 from lbctl.migrate import installed
 from tools.deploy import merge, shell, values
-from tools.deploy.cluster import Cluster, Document
+from tools.deploy.cluster import FIELD_MANAGER, Cluster, Document
 from tools.deploy.installation import Release
 from tools.deploy.shell import DeployError
 
@@ -75,7 +75,7 @@ def rehearse(cluster: Cluster, release: Release, users_values: Document, reposit
 def create_namespace(cluster: Cluster) -> None:
     """Create the namespace of a new release. One that exists gets the labels for Pod Security, and keeps its others."""
     command = cluster.kubectl(
-        "apply", "--server-side", "--field-manager=make-deploy", "--force-conflicts", "-f", NAMESPACE_FILE
+        "apply", "--server-side", f"--field-manager={FIELD_MANAGER}", "--force-conflicts", "-f", NAMESPACE_FILE
     )
     shell.run(command, "cannot create the namespace", "Use an administrator's context.")
 

@@ -25,11 +25,13 @@ def last_deployed(file: Document, edited_at: float, release: Document, revisions
     """Return the base for the merge. It has only the file's keys, so the merge removes no others."""
     last: Document = {}
     for key, _, in_file, in_release in merge.aligned((), {}, file, release):
-        if in_file is merge.UNSET or in_file is None:
+        if in_file is merge.UNSET:
             continue
         times = [revision.made_at for revision in revisions if merge.same(merge.get(revision.values, key), in_file)]
         if times and edited_at < max(times):
             merge.put(last, key, in_file)  # The release has had this value, and the file has not changed since.
+        elif in_file is None:
+            continue  # A new null removes the value.
         elif times or _lacks_keys(in_file, in_release):
             merge.put(last, key, UNKNOWN)  # Either the user takes something back, or somebody else has changed the release.
         else:

@@ -64,6 +64,12 @@ def deployed_revision(cluster: Cluster, release: Release) -> int:
     return max((int(entry["revision"]) for entry in entries if entry["status"] == "deployed"), default=0)
 
 
+def was_rolled_back(cluster: Cluster, release: Release, undone: int, restored: int) -> bool:
+    """Return whether the revision after `undone` is a rollback to `restored`."""
+    entries = _ask(cluster, release, "history", release.name)
+    return any((entry["revision"], entry["description"]) == (undone + 1, f"Rollback to {restored}") for entry in entries)
+
+
 def earlier_revisions(cluster: Cluster, release: Release) -> list[Revision]:
     """Return the revisions before the current one, as far as Helm keeps them by default."""
     revisions = []

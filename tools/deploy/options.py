@@ -31,6 +31,7 @@ FLAGS: Final = {
     "dry-run": "1 shows the change, and stops",
     "verbose": "1 shows the commands",
     "overwrite": "replace what others have set for these values, or for POOL; 1 stands for all values of the file",
+    "skip-trial": "do not try the image on these nodes",
     "skip-services": "succeed even if these Services, as NAMESPACE/NAME, are no longer announced",
 }
 VARIABLES: Final = tuple(flag.upper().replace("-", "_") for flag in FLAGS)
@@ -54,6 +55,7 @@ class Options:
     dry_run: bool
     verbose: bool
     overwrite: Sequence[str]
+    skip_trial: Sequence[str]
     skip_services: Sequence[str]
 
 
@@ -64,9 +66,10 @@ def parse(arguments: Sequence[str]) -> Options:
         parser.add_argument(f"--{flag}", default="", type=_trimmed, help=description)
     parser.add_argument("--make-variables", default="", help="the names of the variables on make's command line")
     parser.add_argument("--make-goals", default="", help="its other words")
+    parser.add_argument("--makefiles", default="", help="the files that make has read")
     given = parser.parse_args(arguments)
     spelling.require_known(given.make_variables.split(), VARIABLES)
-    spelling.require_targets(given.make_goals.split())
+    spelling.require_targets(given.make_goals.split(), map(Path, given.makefiles.split()))
     if given.registry and given.nodes:
         raise DeployError(
             "both REGISTRY and NODES are set, perhaps in the environment", "Set one of them to nothing: REGISTRY="
@@ -91,6 +94,7 @@ def parse(arguments: Sequence[str]) -> Options:
         dry_run=_switch("DRY_RUN", given.dry_run),
         verbose=SWITCH.get(given.verbose.lower(), True),
         overwrite=_words(given.overwrite),
+        skip_trial=_nodes(given.skip_trial),
         skip_services=_words(given.skip_services),
     )
 

@@ -100,13 +100,15 @@ def _check(cluster: Cluster, options: Options) -> Plan:
     record = store.read()
     names_file_and_cluster = options.names_values and options.context
     if not names_file_and_cluster:
-        values.require_same_cluster(users_values, release, identity, store.clusters(), is_named=options.names_values)
+        is_rebuilt = isinstance(destination, LocalCluster) or cluster.server in store.servers()
+        may_install = options.names_values or is_rebuilt
+        values.require_same_cluster(users_values, release, identity, store.clusters(), may_install=may_install)
     merged = _merge(cluster, release, users_values, record, options.overwrite)
     rehearsal = _rehearse(cluster, release, users_values, merged, destination)
     for component, pod in rehearsal.pods.items():
         nodes.require_selected(wanted, component, pod["nodeSelector"])
 
-    pools = cluster.items("ipaddresspools.metallb.io", "-n", release.namespace)
+    pools = cluster.items("ipaddresspools.metallb.io", "-n", release.namespace, "--show-managed-fields")
     pool_commands = []
     ranges = _pool_ranges(options, pools, record, all_nodes)
     if ranges:
@@ -123,10 +125,12 @@ def _check(cluster: Cluster, options: Options) -> Plan:
     shell.step("Running the checks of lbctl doctor --pre")
     doctor.check(cluster, release.namespace, pool.FILE if ranges else None, values.flattened(merged.values))
     skipped = [node for node in all_nodes if node.name in options.skip_nodes]
+    selected = [node for node in wanted if any(node.matches(pod["nodeSelector"]) for pod in rehearsal.pods.values())]
+    affected = [*selected, *_with_speaker_at_risk(cluster, release, skipped, rehearsal)]
     return Plan(
         cluster=cluster,
         nodes=wanted,
-        trial_nodes=[*wanted, *_with_speaker_at_risk(cluster, release, skipped, rehearsal)],
+        trial_nodes=[node for node in affected if node.name not in options.skip_trial],
         release=release,
         values=users_values,
         merged=merged.values,
@@ -168,17 +172,20 @@ def _lan(options: Options, cluster: Cluster, release: Release, wanted: Sequence[
 def _merge(cluster: Cluster, release: Release, users_values: Values, record: Record, overwrite: Sequence[str]) -> merge.Merge:
     """Say what the file changes and what stays."""
     file = users_values.file
-    in_file = values.users_part(values.parse(users_values))
+    document = values.parse(users_values)
+    in_file = values.users_part(document)
+    if in_file != document:
+        shell.note(f"WARNING: make deploy sets {', '.join(values.SET_BY_DEPLOY)} itself, whatever {file} says.")
     in_release = values.users_part(release.values)
     if users_values.origin:
         shell.note(f"{file} will be created from {users_values.origin}.")
     if users_values.origin or not release.exists:
         last = {}
-    elif record.values is not None and record.revision <= release.revision:
-        last = record.values
+    elif (remembered := _remembered(cluster, release, record)) is not None:
+        last = remembered
     else:
         revisions = installation.earlier_revisions(cluster, release)
-        last = history.last_deployed(in_file, file.stat().st_mtime, in_release, revisions)
+        last = history.last_deployed(in_file, file.stat().st_ctime, in_release, revisions)
     merged = merge.three_way(last, in_file, in_release, overwrite)
     if merged.conflicts:
         lines = "".join(f"\n  {conflict.as_comparison()}" for conflict in merged.conflicts)
@@ -194,6 +201,16 @@ def _merge(cluster: Cluster, release: Release, users_values: Values, record: Rec
     for difference in merged.kept:
         shell.note(f"  {difference.as_comparison()}")
     return merged
+
+
+def _remembered(cluster: Cluster, release: Release, record: Record) -> Document | None:
+    """Return what the file has last deployed, if that is known. A failed run that was rolled back does not count."""
+    if record.revision > release.revision:  # The release was installed again by other means.
+        return None
+    failed_run = record.unconfirmed
+    if failed_run and installation.was_rolled_back(cluster, release, record.revision, failed_run.revision):
+        return record.confirmed_values
+    return record.values
 
 
 def _rehearse(

@@ -16,7 +16,7 @@ from config.text import TextError, join_limited
 from config.values import DASHES, parse_ranges, show_range, without_host_bits
 from lbctl.options import DEFAULT_NAMESPACE
 from tools.deploy import services, shell, values
-from tools.deploy.cluster import Cluster, Document, last_applied
+from tools.deploy.cluster import FIELD_MANAGER, Cluster, Document, last_applied
 from tools.deploy.nodes import Node
 from tools.deploy.shell import DeployError
 from tools.deploy.subnets import Subnets
@@ -89,9 +89,11 @@ def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entr
     if last_entries:
         last = parse(last_entries)
         is_untouched = set(current) == set(last)
-    else:  # Without a record, POOL may only extend a plain range.
+    elif _was_set_by_deploy(existing):
+        return False
+    else:
         last = ranges_of(last_applied(existing))
-        is_untouched = len(current) == 1 and any(current[0].first in span and current[0].last in span for span in ranges)
+        is_untouched = False
     if set(ranges) == set(last):
         return True
     if is_untouched:
@@ -100,6 +102,16 @@ def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entr
         f"the pool {NAME} has {shown(current)}, which was set elsewhere, but POOL is {shown(ranges)}",
         "To keep the pool, omit POOL. To replace its addresses, add OVERWRITE=POOL.",
     )
+
+
+def _was_set_by_deploy(pool: Document) -> bool:
+    """Return whether the addresses come from some POOL. 0.11.0 named no field manager, so its pool counts until it changes."""
+    metadata = pool["metadata"]
+    for entry in metadata.get("managedFields", ()):
+        if entry["manager"] == FIELD_MANAGER and "f:addresses" in entry["fieldsV1"].get("f:spec", {}):
+            return True
+    has_our_form = last_applied(pool).get("spec") == {"addresses": _entries(ranges_of(pool))}
+    return has_our_form and metadata.get("generation") == 1
 
 
 def shown(ranges: Sequence[AddressRange]) -> str:
@@ -176,15 +188,16 @@ def prepare(
     existing = find(pools)
     document = _resource("IPAddressPool", namespace, {"addresses": _entries(ranges)})
     FILE.write_text(yaml.safe_dump(document), encoding="utf-8")
+    manager = f"--field-manager={FIELD_MANAGER}"
     commands = []
     if existing is None:
         shell.note(f"pool {NAME}: (none) → {shown(ranges)}")
-        commands.append(cluster.kubectl("apply", "-f", values.write_json("pool", document)))
+        commands.append(cluster.kubectl("apply", "-f", values.write_json("pool", document), manager))
     elif set(ranges_of(existing)) != set(ranges):
         shell.note(f"pool {NAME}: {shown(ranges_of(existing))} → {shown(ranges)}")
         patch = json.dumps({"spec": {"addresses": _entries(ranges)}})
         commands.append(
-            cluster.kubectl("patch", "ipaddresspools.metallb.io", NAME, "-n", namespace, "--type=merge", "-p", patch)
+            cluster.kubectl("patch", "ipaddresspools.metallb.io", NAME, "-n", namespace, "--type=merge", "-p", patch, manager)
         )
     if _needs_advertisement(advertisements, is_new=existing is None):
         shell.note(f"L2Advertisement {NAME}: (none) → announces the pool {NAME}")

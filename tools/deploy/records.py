@@ -22,7 +22,10 @@ class Record(msgspec.Struct):
 
     values: Document | None = None
     """The file's content; None if that is unknown."""
+    confirmed_values: Document | None = None
+    """Its content in the last run that has succeeded."""
     revision: int = 0
+    server: str = ""
     pool: list[str] | None = None
     ingress: str = ""
     """The digest of the bundle."""
@@ -55,6 +58,10 @@ class Store:
     def clusters(self) -> set[str]:
         """Return the identities of the clusters to which the file was deployed."""
         return {path.stem for path in self.path.parent.glob("*.json")}
+
+    def servers(self) -> set[str]:
+        """Return the URLs of their API servers."""
+        return {Store(path).read().server for path in self.path.parent.glob("*.json")}
 
 
 def store(file: Path, identity: str) -> Store:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
 from typing import Final
 
 from tools.deploy.shell import DeployError
@@ -12,10 +13,17 @@ from tools.release.product import ROOT
 
 FOR_OTHER_PROGRAMS: Final = re.compile(
     r"KUBECONFIG|PATH|HOME|TMPDIR|SHELL|LANG|\w*PYTHON\w*|\w+_(PROXY|proxy)|SOURCE_DATE_EPOCH|REGISTRY_AUTH_FILE|HELM_(?!NAMESPACE)\w+"
-    r"|(AWS|BUILDAH|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|XDG)_\w+"
+    r"|(AWS|AZURE|BUILDAH|BUILDKIT|BUILDX|CLOUDSDK|GOOGLE|REQUESTS|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|XDG)_\w+"
 )
 """make passes the variables of its command line on to the programs that a deployment runs."""
-SYNONYMS: Final = {"KUBECONTEXT": "CONTEXT", "KUBECTX": "CONTEXT", "HELMKUBECONTEXT": "CONTEXT", "VALUESFILE": "VALUES"}
+SYNONYMS: Final = {
+    "DRY": "DRY_RUN",
+    "CTX": "CONTEXT",
+    "KUBECONTEXT": "CONTEXT",
+    "KUBECTX": "CONTEXT",
+    "HELMKUBECONTEXT": "CONTEXT",
+    "VALUESFILE": "VALUES",
+}
 ORDINARY_WORDS: Final = frozenset({"CONTENT", "VALUE"})
 CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS")
 """Without one of these, a run deploys something else. Without another, it stops or does the same."""
@@ -29,7 +37,7 @@ def meant(name: str, known: Iterable[str]) -> str:
     for variable in known:
         correct = variable.replace("_", "")
         is_close = abs(len(letters) - len(correct)) <= 1 and difflib.get_close_matches(letters, [correct], cutoff=0.83)
-        if is_close:
+        if is_close and not letters[1:].startswith(correct):  # ZPOOL is another word.
             return variable
     return ""
 
@@ -45,10 +53,10 @@ def require_known(typed: Iterable[str], known: Collection[str]) -> None:
         raise DeployError(f"make deploy has no variable {name}", remedy)
 
 
-def require_targets(goals: Iterable[str]) -> None:
+def require_targets(goals: Iterable[str], makefiles: Iterable[Path]) -> None:
     """Raise DeployError for a word on make's command line that is no target. make would complain only after deploying."""
-    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
-    targets = re.findall(r"(?m)^([\w-]+):", makefile)
+    rules = "\n".join(file.read_text(encoding="utf-8") for file in (ROOT / "Makefile", *makefiles) if file.is_file())
+    targets = re.findall(r"(?m)^([\w-]+):", rules)
     words = list(goals)
     later = words[words.index("deploy") :] if "deploy" in words else []
     for word in later:

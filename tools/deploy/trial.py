@@ -49,7 +49,7 @@ def run(cluster: Cluster, namespace: str, template: Document, image: str, nodes:
         names = shell.output(
             cluster.kubectl("create", "-n", namespace, "-f", "-", "-o", "jsonpath={.metadata.name} "),
             "cannot create the Pods that try the image",
-            f"Allow one more Pod for each node in the namespace {namespace}.",
+            f"Allow one more Pod for each node in the namespace {namespace}. {_without_trial(unproven)}",
             timeout_s=shell.CHANGE_TIMEOUT_S,
             feed="\n".join(map(json.dumps, pods)).encode(),
         )
@@ -105,10 +105,15 @@ def _wait(cluster: Cluster, namespace: str, awaited: dict[str, str], pull_remedy
                 del awaited[pod["metadata"]["name"]]
 
 
+def _without_trial(nodes: Iterable[str]) -> str:
+    return f'To go on without that proof, add SKIP_TRIAL="{" ".join(nodes)}".'
+
+
 def _failure(pod: Document) -> DeployError:
     node = pod["spec"]["nodeName"]
     if rejection := pod["status"].get("message"):
-        return DeployError(f"node {node} rejects the Pod that tries the image: {rejection}", "Make room on that node.")
+        remedy = f"Make room on that node. {_without_trial([node])}"
+        return DeployError(f"node {node} rejects the Pod that tries the image: {rejection}", remedy)
     endings = [status["state"].get("terminated", {}) for status in pod["status"].get("containerStatuses", ())]
     worst: Document = max(endings, key=lambda ending: ending.get("exitCode", 0), default={})
     message = worst.get("message") or f"exit status {worst.get('exitCode')}"

@@ -58,17 +58,17 @@ def _export_command(release: Release, file: Path | str) -> str:
 
 
 def require_same_cluster(
-    values: Values, release: Release, identity: str, deployed_to: Collection[str] = (), *, is_named: bool = False
+    values: Values, release: Release, identity: str, deployed_to: Collection[str] = (), *, may_install: bool = False
 ) -> None:
     """Raise DeployError if the file is that of another cluster, and would change this one.
 
-    A file that VALUES names (`is_named`) may install a new release.
+    With `may_install`, a cluster without a release passes.
     """
     clusters = {*deployed_to, *re.findall(rf"(?m)^{CLUSTER_LINE}(\S+)", values.text)}
     if not clusters or identity in clusters:
         return
     names = changed(flattened(release.values), settings(values))
-    is_harmless = not names if release.exists else is_named
+    is_harmless = not names if release.exists else may_install
     if is_harmless:
         shell.note(f"WARNING: so far, {values.file} was used for another cluster.")
         return

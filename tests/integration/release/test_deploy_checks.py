@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import re
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -15,6 +16,7 @@ from lab.apiserver.server import running
 from lab.cluster import binaries
 from lab.cluster.relay import Listen
 from lab.runtime.processes import GO_ENV
+from lab.waiting import wait_for
 from tests.integration.release.helm import template
 from tests.support.installs.clone import FAILED, Clone
 from tests.support.marks import long
@@ -99,7 +101,7 @@ def test_advice_reaches_the_cluster_of_the_run_from_any_shell(clone: Clone) -> N
 @long
 def test_a_release_without_a_record_keeps_what_helm_has_set(clone: Clone) -> None:
     clone.values.write_text("rbac: {asking: true}\nspeaker: {nodeSelector: {edge: null, uplink: a}}")
-    os.utime(clone.values, (0, 0))
+    wait_for(lambda: time.time() > clone.values.stat().st_ctime + 1, "a later second, to which Helm may round")
     clone.shell(f"{HELM} -f values.yaml && {HELM} --reuse-values --set rbac.asking=false")
     both = "rbac.asking: false in the release, true in the file"
     assert both in clone.deploy("DRY_RUN=1")

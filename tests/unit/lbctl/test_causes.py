@@ -11,6 +11,7 @@ import pytest
 from config import bgp_sessions
 from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor, explain, members, status
+from lbctl.facts.api import parse_daemon
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_node, a_pod, an_object, announced
 from tests.support.lbctl.statuses import speaker
@@ -210,3 +211,10 @@ def test_members_lists_no_node_without_a_name(*, pinned: bool, pod: str, capsys:
     assert members.render(with_third(*pods(pending(pinned=pinned))), "json") == 1
     listed = json.loads(capsys.readouterr().out)
     assert [(one["node"], one["pod"]) for one in listed] == [("n1", "speaker-n1"), ("n2", "speaker-n2"), ("n3", pod)]
+
+
+@pytest.mark.parametrize("registry", ["localhost", "example.org"])
+def test_only_an_image_without_a_registry_must_be_loaded(registry: str) -> None:
+    pod = failing("controller", state={"waiting": {"reason": "ImagePullBackOff"}})
+    pod["spec"]["containers"] = [{"name": "controller", "image": f"{registry}/metallb-py:1"}]
+    assert ("make deploy" in parse_daemon(pod).problem) == (registry == "localhost")

@@ -58,7 +58,9 @@ def test_an_edited_pool_is_not_overwritten(last):
     metadata = {"annotations": {"kubectl.kubernetes.io/last-applied-configuration": json.dumps(applied)}}
     edited = {"metadata": metadata, "spec": {"addresses": ["192.0.2.20-192.0.2.29", "192.0.2.31-192.0.2.39"]}}
     assert pool.keeps_its_edit(edited, pool.parse(["192.0.2.20-39"]), last)
-    assert not pool.keeps_its_edit(edited | applied, pool.parse(["192.0.2.20-49"]), last)
+    ours = {"manager": "make-deploy", "fieldsV1": {"f:spec": {"f:addresses": {}}}}
+    for untouched in ({"generation": 1}, {"managedFields": [ours]}):
+        assert not pool.keeps_its_edit(applied | {"metadata": metadata | untouched}, pool.parse(["192.0.2.20-29"]), last)
     with pytest.raises(DeployError, match="set elsewhere"):
         pool.keeps_its_edit(edited, pool.parse(["192.0.2.20-49"]), last)
 
@@ -73,7 +75,7 @@ def test_a_misspelled_variable_is_refused_before_and_after_make(name):
 
 def test_the_variables_of_other_programs_pass():
     options.parse(["--make-variables=KUBECONFIG PYTHON3 https_proxy DOCKER_HOST", "--make-goals=clean deploy docs"])
-    spelling.require_none_in({"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "POOL": "a"}, "lab")
+    spelling.require_none_in({"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "ZPOOL": "a"}, "lab")
 
 
 @pytest.mark.parametrize("name", ["recomended", "recommended", "speaker.standIn.enabled", "\xa0\xa0enabled", "crds.keep:true"])

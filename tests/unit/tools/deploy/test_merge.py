@@ -57,12 +57,13 @@ def test_overwriting_spares_what_was_never_in_the_file():
 
 
 @pytest.mark.parametrize(
-    ("in_file", "edited_at", "outcome"), [(1, 50, "kept a"), (1, 150, "conflicts a"), (3, 150, "changed a")]
+    ("in_file", "edited_at", "outcome"),
+    [(1, 50, "kept a"), (1, 150, "conflicts a"), (3, 150, "changed a"), (None, 50, "kept a"), (None, 150, "changed a")],
 )
 def test_without_a_record_the_history_shows_who_changed_a_value(in_file, edited_at, outcome):
     file = {"a": in_file}
     release = {"a": 2}
-    last = history.last_deployed(file, edited_at, release, [history.Revision(100, {"a": 1})])
+    last = history.last_deployed(file, edited_at, release, [history.Revision(90, {}), history.Revision(100, {"a": 1})])
     assert outcomes(merge.three_way(last, file, release)) == outcome
 
 

@@ -60,7 +60,7 @@ def test_the_file_of_one_cluster_does_not_change_the_release_of_another():
     with pytest.raises(DeployError, match=r"would change recommended\.enabled, crds\.keep"):
         values.require_same_cluster(again, production, "production")
     values.require_same_cluster(again, production, "test")
-    values.require_same_cluster(again, Release(), "recreated", is_named=True)
+    values.require_same_cluster(again, Release(), "recreated", may_install=True)
     values.require_same_cluster(again, Release(exists=True, values=yaml.safe_load(first.text)), "recreated")
 
 
