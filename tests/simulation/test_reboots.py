@@ -92,6 +92,22 @@ def test_a_speaker_that_stops_without_its_host_breaks_nothing(with_kubelet, ip):
     assert outcome.breaks == []
 
 
+def test_a_restarted_speaker_replaces_the_inherited_rules_before_it_takes_a_local_ip_back():
+    """kube-proxy confirms the Service after the survey has begun, and before a slow peer has answered that."""
+
+    async def script(controls):
+        await controls.stage.play(story.StopSpeaker(node="n1", seconds=3))
+        controls.set_delay(controls.node("n1"), 0.02)
+        stopped_at = controls.world.now
+        await asyncio.sleep(10)
+        lines = [line for line in controls.world.timeline if line.at > stopped_at and line.source.startswith("n1")]
+        loaded_at = min(line.at for line in lines if "loads the netdev table" in line.text)
+        announced_at = min(line.at for line in lines if "first_garp_sent" in line.text)
+        assert loaded_at <= announced_at
+
+    assert simulate(script, LOCAL).breaks == []
+
+
 def test_the_pods_of_a_node_whose_speaker_is_removed_stay_in_use():
     async def script(controls):
         await controls.delete_speaker(controls.node("n3"))

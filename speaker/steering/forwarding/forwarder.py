@@ -161,7 +161,9 @@ class Forwarder:
         self._guess_replacements(after_isolation, now)
         unsurveyed = self.placement.owners.unsurveyed.intersection(taken)
         for address, before in taken.items():
-            if address in unsurveyed or self.placement.needs_rules(address):
+            # An IP with inherited rules is surveyed at the start, and the answers may still be on their way.
+            has_unknown_ring = address in unsurveyed or self.inherited.has_rules_for(address)
+            if has_unknown_ring or self.placement.needs_rules(address):
                 self.holds.hold(address, now, is_failover=self._has_winner_failed(before, address))
         if self.phase.has_plan:
             self._survey(unsurveyed, now)
