@@ -142,6 +142,8 @@ class Speaker:
                 shuts_down = group.create_task(self.membership.detect_shutdown(), name="detect a shutdown")
                 keeps_ips = await self.layer2.keep_ips(Stopping.MAY_SHUT_DOWN, shuts_down)
             await self.membership.leave(None if keeps_ips else self.reconciler.hand_over_all)
+        if departure is Departure.POD_STAYS:
+            await self.steering.finish_loading()
         # The handover needs the sockets, so they are closed last.
         self.layer2.close()
         await self.membership.stop()

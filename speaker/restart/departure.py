@@ -8,7 +8,6 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
-from metallb_py.kernel.timer import timeout_without_stalls
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.resources import PODS
@@ -20,11 +19,13 @@ POD_READ_TIMEOUT_S: Final = 0.7
 
 The API server may be shutting down too, and the routes should be gone within 2 s.
 """
-PROXY_STOPS_S: Final = 0.5
+ALL_TOLD_S: Final = 0.5
 """How long to watch whether kube-proxy stops too.
 
 systemd tells all containers to stop within 0.1 s. A speaker that is stopped alone takes this long to exit.
 """
+PROXY_EXITS_S: Final = 4.0
+"""kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes."""
 POLL_S: Final = 0.05
 
 
@@ -70,11 +71,19 @@ async def find_departure(
 
 async def proxy_stops_too(proxy: ProxyClient) -> bool:
     """Return whether kube-proxy stops together with this speaker, which tells a shutdown from a failed liveness probe."""
+    loop = asyncio.get_running_loop()
+    all_told_at = loop.time() + ALL_TOLD_S
     with suppress(TimeoutError):
-        async with timeout_without_stalls(PROXY_STOPS_S):
-            while await proxy.get_healthz() is not Result.REFUSED:  # noqa: ASYNC110 - Another process has no event to await.
+        async with asyncio.timeout(PROXY_EXITS_S):
+            while True:
+                asked_at = loop.time()
+                result = await proxy.get_healthz()
+                if result is Result.REFUSED:
+                    return True
+                has_answered = result not in {Result.TIMEOUT, Result.FILTERED}
+                if has_answered and asked_at >= all_told_at:
+                    return False
                 await asyncio.sleep(POLL_S)
-            return True
     return False
 
 

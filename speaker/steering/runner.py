@@ -43,6 +43,9 @@ from speaker.steering.reporter import Reporter
 
 REPORTERS: Final = 3
 """How many speakers write an Event about an avoided node."""
+LAST_LOAD_S: Final = 2.0
+"""How long a speaker that stops waits for its rules."""
+LAST_LOAD_POLL_S: Final = 0.05
 DATAGRAM_MAX: Final = 1000
 IPS_PER_BATCH: Final = 100
 """How many IPs with rules defer a step by one batch of decisions during a backlog, because a step visits all of them."""
@@ -196,6 +199,17 @@ class Steering:
         self._gaps.probed()
         self._forwarder.probed(self.probes.results, self._now())
         self._step_soon()
+
+    async def finish_loading(self) -> None:
+        """Wait until the forwarding rules follow the handover. The speaker's exit would kill an nft that still runs."""
+        forwarder = self._forwarder
+        forwarder.placement.handed_over()
+        self._step()
+        gives_up_at = self._now() + LAST_LOAD_S
+        while forwarder.phase.is_ready and self._now() < gives_up_at:
+            if forwarder.policies == forwarder.loaded.in_effect:
+                return
+            await asyncio.sleep(LAST_LOAD_POLL_S)
 
     async def stop(self, *, replaced: bool) -> None:
         """Cancel the timers and clean up the nftables tables. Call it after the tasks have ended."""

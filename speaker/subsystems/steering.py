@@ -72,6 +72,11 @@ class SteeringSubsystem:
         """Return the background tasks of traffic steering, by name."""
         return self._tasks
 
+    async def finish_loading(self) -> None:
+        """Wait for the rules that return new flows to the IPs' next owners."""
+        if self.steering is not None:
+            await self.steering.finish_loading()
+
     async def stop(self, *, replaced: bool) -> None:
         """Stop traffic steering and remove its rules. Call it after the tasks are cancelled.
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.support.marks import long
-from tests.support.simulated_cluster import netfilter, story
+from tests.support.simulated_cluster import kubelet, netfilter, story
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls, speaker_on
 from tests.support.simulated_cluster.story import Ip, Layout
@@ -47,6 +47,27 @@ def test_a_shared_ip_leaves_the_only_node_with_all_its_pods_when_that_shuts_down
 
     shared = Ip(host=70, mode="layer2", policy="Local", workloads=("mail", "dns"))
     assert lost_s(simulate(script, shared, recommended=recommended)) <= POWER_CUT_S
+
+
+def test_a_shutdown_is_recognized_although_kube_proxy_lacks_the_cpu_to_exit(monkeypatch):
+    monkeypatch.setattr(kubelet, "PROXY_EXITS_S", (1.5, 1.5))
+
+    async def script(controls):
+        controls.node("n3").kube_proxy.process.stop()
+        await controls.stage.play(story.PowerOff(node="n3", halt_s=15, seconds=5))
+
+    assert lost_s(simulate(script, INGRESS)) <= POWER_CUT_S
+
+
+def test_in_an_unrecognized_shutdown_the_speaker_leaves_rules_that_return_udp_flows(monkeypatch):
+    monkeypatch.setattr(kubelet, "PROXY_EXITS_S", (10, 10))
+    monkeypatch.setattr(netfilter, "PROGRAM_S", (0.07, 0.07))
+
+    async def script(controls):
+        await controls.stage.play(story.PowerOff(node="n1", halt_s=30, seconds=5))
+
+    failing_seconds = {int(failure.at) for failure in simulate(script, LOCAL).failures}
+    assert failing_seconds.isdisjoint(range(3, 29))
 
 
 def test_new_udp_flows_pass_by_a_node_whose_speaker_exits_before_nft(monkeypatch):

@@ -20,7 +20,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import TypeAlias
 
 from config.model import IPAddress, NodeName
-from speaker.decide.buckets import ALL, Assignment, BucketSet
+from speaker.decide.buckets import ALL, NONE, Assignment, BucketSet
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
 from speaker.decide.shares import Shares
@@ -305,6 +305,12 @@ class Placement:
         """Require all local connections to be copied from conntrack again, because the nftables sets were lost."""
         for rings in self.rings.values():
             rings.expire_fresh()
+
+    def handed_over(self) -> None:
+        """Count the new owners' rules as loaded. They have announced their IPs, but do not poll a speaker that has left."""
+        for address, rings in self.rings.items():
+            if address not in self.shares:
+                rings.joining = NONE
 
     def prune(self) -> None:
         """Stop tracking the IPs that need no forwarding rules: those without direct server return or a draining node."""

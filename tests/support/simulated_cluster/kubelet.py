@@ -20,7 +20,7 @@ RESYNC_S: Final = 10.0
 """How often it sends a heartbeat, and corrects a status that somebody else has changed."""
 HANG_S: Final = (30.0, 35.0)
 """How long its connection to a dead API server lasts. It is back before its node's grace period ends."""
-STOP_ALL_S: Final = 0.1
+PROXY_EXITS_S: Final = (0.0, 0.1)
 """Within this time, systemd tells the kubelet and all containers to stop."""
 PROBE_PERIOD_S: Final = 1.0
 GRACE_S: Final = {SPEAKER: 10.0}
@@ -65,7 +65,7 @@ class Kubelet:
         """End without a report, as in a shutdown without shutdownGracePeriod. Containers get SIGTERM, and no preStop hook runs."""
         self.shutting_down = True
         self.process.kill()
-        proxy_stops_s = self._world.chance("shutdown", self._node.name).uniform(0, STOP_ALL_S)
+        proxy_stops_s = self._world.chance("shutdown", self._node.name).uniform(*PROXY_EXITS_S)
         self._world.after(proxy_stops_s, self._node.kube_proxy.process.kill)  # Its rules stay.
         for pod in self._own_pods():
             if not pod.runs:
