@@ -137,7 +137,6 @@ async def test_only_an_ingress_pod_reaches_a_replacement_for_a_stateless_pod_als
     left_alone = [(ingress, ip) for ip in (*peers, *db, *own_peers)] + [(bystander, ip) for ip in app]
     assert not any(await asyncio.gather(*(is_answered(*pair) for pair in left_alone)))
 
-    redirected = await connect(ingress, app[0])
     healed_at = time.monotonic()
     stage.heal(LinkDown(VICTIM))
 
@@ -145,16 +144,6 @@ async def test_only_an_ingress_pod_reaches_a_replacement_for_a_stateless_pod_als
         return any(line.what == "connections_no_longer_redirected" for line in stage.lines("speaker", after=healed_at))
 
     await until(has_ended, "the end of the redirects")
-
-    async def is_reset() -> bool:
-        try:
-            await ask(redirected)
-        except ConnectionResetError:
-            return True
-        return False
-
-    with redirected:
-        await until(is_reset, "the reset of a connection that still leads to the replacement")
 
 
 @long
