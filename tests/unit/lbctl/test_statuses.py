@@ -1,5 +1,8 @@
 """lbctl decodes /status section by section, and takes facts from sentences only for older daemons."""
 
+import json
+from pathlib import Path
+
 import pytest
 
 from lbctl.analysis import overview
@@ -19,6 +22,8 @@ from tests.support.status_documents import as_document
 from tests.unit.lbctl.faults import cluster_with, view
 
 NODES = ("n1", "n2", "n3")
+RECORDED = Path(__file__).parents[2] / "recorded" / "status"
+"""The /status of all daemons of a release, after its `make demo-bgp`, with an L2Advertisement added."""
 WEB = "default/web"
 
 
@@ -116,6 +121,16 @@ def test_a_reworded_problem_of_a_peer_keeps_its_diagnosis(keeps_last_valid, advi
     document = healthy("n1")
     document["bgp"]["peer_problems"] = [{"peer": "router", "text": "other words", "keeps_last_valid": keeps_last_valid}]
     assert [finding.advisory for finding in peers.findings(of_daemons([document]))] == advisories
+
+
+@pytest.mark.parametrize("release", ["0.10.0", "0.11.0"])
+def test_the_daemons_of_an_earlier_release_are_read_whole(release):
+    facts = of_daemons(map(json.loads, (RECORDED / f"{release}.jsonl").read_text().splitlines()))
+    assert facts.read_failures == ()
+    assert summary(facts) == "OK"
+    explanation = explain(WEB, facts)
+    assert explanation.announced_by in NODES
+    assert explanation.routers == {"r1": list(NODES), "r2": list(NODES)}
 
 
 def test_an_older_speakers_sentences_become_fields():
