@@ -26,6 +26,10 @@ class LabError(RuntimeError):
     """A lab operation failed; the message gives the reason and the remedy."""
 
 
+class PrerequisiteError(RuntimeError):
+    """The host lacks a prerequisite; the message says how to get it."""
+
+
 class State(msgspec.Struct, frozen=True, kw_only=True):
     """Lets other processes find a running lab. Process `guardian` cleans up after process `pid`."""
 

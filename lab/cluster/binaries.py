@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from lab.cluster.conda import Channel, DownloadError, made_once, read_pins
-from lab.supervision.lifecycle import PrerequisiteError
+from lab.paths import PrerequisiteError
 
 KUBERNETES: Final = "1.34.3"
 OLDEST_KUBERNETES: Final = "1.29.4"

@@ -19,6 +19,7 @@ from typing import Final
 from lab.network import namespaces, topology
 from lab.network.topology import Topology
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths, State
+from lab.paths import PrerequisiteError as PrerequisiteError  # noqa: PLC0414 - Exported.
 from lab.runtime.images import NGINX
 from lab.runtime.processes import BASE_PATH
 from lab.supervision import cleanup
@@ -39,10 +40,6 @@ _PROGRAMS: Final = {
 }
 _CONNTRACK_RULE: Final = "add table ip probe; add chain ip probe probe; add rule ip probe probe ct state new"
 """Makes the kernel load nf_conntrack. A host without a firewall has not done so, and kube-proxy exits without its sysctls."""
-
-
-class PrerequisiteError(RuntimeError):
-    """The host lacks a prerequisite; the message says how to get it."""
 
 
 def check_host(identity: str) -> None:

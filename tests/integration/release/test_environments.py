@@ -61,3 +61,8 @@ def test_pip_finds_wheels_for_another_machine(system, machine, lists, python, tm
         needed = [wanted for wanted in requirements(name) if not wanted.marker or wanted.marker.evaluate(markers)]
         with host_network():
             subprocess.run([*command, *(f"{wanted.name}{wanted.specifier}" for wanted in needed)], check=True)
+
+
+def test_deploy_and_its_downloads_need_no_netlink_which_macos_lacks():
+    modules = ("tools.deploy.__main__", "lab.cluster.binaries")
+    subprocess.run([sys.executable, "-c", IMPORT_WITHOUT, "pyroute2", *modules], cwd=ROOT, check=True)
