@@ -91,7 +91,7 @@ class Cluster:
         self.packet_path = PacketPath(world, self.switch, self.control_plane)
         self.gossip = Gossip(world, self.switch, nodes)
         self._bfd = BfdNetwork(world, self.switch)
-        self._routers: dict[IPAddress, Router] = {}
+        self.routers: dict[IPAddress, Router] = {}
         self.pools = {mode: self._new_pool(mode) for mode in plan.modes_of(layout)}
         self.services: list[Service] = []
         self._install()
@@ -110,7 +110,7 @@ class Cluster:
         router = Router(self.world, self.switch, self._bfd, peer, network, list(self.nodes.values()))
         if self.layout.default_hold_time:
             router.hold_time_s = DEFAULT_HOLD_TIME_S
-        self._routers[plan.peer_address(mode, self.layout)] = router
+        self.routers[plan.peer_address(mode, self.layout)] = router
         return Pool(mode, network, router)
 
     def _install(self) -> None:
@@ -142,7 +142,7 @@ class Cluster:
 
     def add_peer(self, *, refuses: bool) -> None:
         """Create a BGPPeer for a router that has none yet, if one is left."""
-        unused = [mode for mode in plan.OTHER_ROUTER if plan.peer_address(mode, self.layout) not in self._routers]
+        unused = [mode for mode in plan.OTHER_ROUTER if plan.peer_address(mode, self.layout) not in self.routers]
         if not unused:
             return
         router = self._new_pool(unused[0]).router
@@ -200,5 +200,5 @@ class Cluster:
             return ServerContainer(self.world, pod)
         node = pod.node
         place = Place(self.world, self.switch, self.packet_path, node, node.start_process(SPEAKER))
-        node.speaker = SpeakerContainer(pod, Sidecar(place, self._routers, self._bfd), self.api, self.gossip, self._flags)
+        node.speaker = SpeakerContainer(pod, Sidecar(place, self.routers, self._bfd), self.api, self.gossip, self._flags)
         return node.speaker

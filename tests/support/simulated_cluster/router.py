@@ -79,6 +79,10 @@ class Router:
     def has_session(self, node: Node) -> bool:
         return node in self._sessions
 
+    def advertisers(self, ip: IPAddress) -> list[Node]:
+        """Return the nodes that advertise an IP, however little it is preferred. Stale routes do not count."""
+        return [node for node, routes in self._routes.items() if ip in routes.preferred and ip not in routes.stale]
+
     def end_session(self, node: Node) -> None:
         if node in self._sessions:
             self._drop(node, "because its configuration has changed")

@@ -27,7 +27,13 @@ BOOTED_AT: Final = 1000.0
 def run_story(story: Story, flags: Sequence[str] = ()) -> Outcome:
     """Run a story to its end. The findings say where it violates the promise."""
     play = Stage.play_in_sequence if story.sequential else Stage.play_overlapping
-    return run_script(story.layout, partial(play, events=story.events), seed=story.seed, flags=flags)
+
+    async def script(stage: Stage) -> None:
+        stage.check_diagnosis()
+        await play(stage, story.events)
+        stage.check_diagnosis()
+
+    return run_script(story.layout, script, seed=story.seed, flags=flags)
 
 
 def run_script(

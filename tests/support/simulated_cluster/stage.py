@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from tests.support.losses.allowed_losses import RECOVERY_AFTER_API_OUTAGE_S, RECOVERY_S
-from tests.support.simulated_cluster import oracle, recovery
+from tests.support.simulated_cluster import diagnosis, oracle, recovery
 from tests.support.simulated_cluster.clients import Clients
 from tests.support.simulated_cluster.cluster import Cluster
 from tests.support.simulated_cluster.events import Player
@@ -87,6 +87,11 @@ class Stage:
         """Call it after the last repair or rollout."""
         await asyncio.sleep(RECOVERY_S)
         for finding in await recovery.check(self.cluster, self.clients, self._now):
+            self.outcome.add(finding)
+
+    def check_diagnosis(self) -> None:
+        """Compare lbctl's view with the truth. Call it when the cluster has settled."""
+        for finding in diagnosis.check(self.cluster, self.clients, self._now):
             self.outcome.add(finding)
 
     async def _wait_for_kubernetes(self) -> None:
