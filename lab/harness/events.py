@@ -60,7 +60,7 @@ WEB_LABEL: Final = "lab/web"
 """The label of the nodes on which the DaemonSet `web` runs, for toggle_web_pod()."""
 DRAIN_AFTER_S: Final = 2.0
 HALT_S: Final = 3.0
-"""How long a host still answers after `poweroff` has stopped its containers."""
+"""How long a host still answers after `poweroff` has stopped its containers, unless the caller says."""
 STARVED_BEFORE_S: Final = 5.0
 MEMBERLIST_PORT: Final = 7946
 BGP_PORT: Final = 179
@@ -264,15 +264,21 @@ def reboot(lab: Handle, node: str, *, gracefully: bool = False, kube_proxy_late_
 
 
 @contextmanager
-def power_off(lab: Handle, node: str, *, kube_proxy_late_s: float = 0) -> Iterator[float]:
-    """An ordinary `poweroff`: the host stops the kubelet and then the containers, and nobody tells Kubernetes."""
+def power_off(lab: Handle, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0) -> Iterator[float]:
+    """An ordinary `poweroff`: the kubelet, kube-proxy and the containers stop together, and nobody tells Kubernetes.
+
+    The host answers for `halt_s` more. With systemd that is from 2 s, to 90 s if a unit ignores SIGTERM.
+    """
     with _downtime(lab, node, kube_proxy_late_s) as outage:
         with overlap.frozen(lab, node):
+            services = lab.hosts[node].services()
             pids = [pid for pod in lab.pods() if pod["node"] == node for pid in pod["pids"].values()]
             for pid in pids:
                 send(pid, signal.SIGTERM)
+            for pid in services.values():
+                send(pid, signal.SIGKILL)
             signal_all(pids, signal.SIGCONT)
-            time.sleep(HALT_S)
+            time.sleep(halt_s or HALT_S)
             began_at = outage.enter_context(fault(lab, Kill(node)))
         outage.enter_context(_second_link_unplugged(lab, node))
         yield began_at

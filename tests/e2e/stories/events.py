@@ -26,7 +26,7 @@ def playable(told: story.Story) -> story.Story:
     kept = []
     for event in told.events:
         if isinstance(event, story.Downtime):
-            kept.append(replace(event, first_sync_s=0))
+            kept.append(replace(event, first_sync_s=0, routes_late_s=0))
         elif isinstance(event, story.AddPeer):
             kept.append(replace(event, refuses=True))
         elif not isinstance(event, ONLY_SIMULATED):
