@@ -24,6 +24,7 @@ from lab.runtime import cgroups
 from lab.runtime.processes import BASE_PATH, GO_ENV, children
 
 _INIT: Final = Path(__file__).with_name("init.sh")
+_OWN_UPTIME: Final = "own-uptime"
 _ENVIRONMENT: Final = {"PATH": BASE_PATH, **GO_ENV, "GOMAXPROCS": "1"}
 """All hosts share a few CPUs, so let no Go program spin on a second one."""
 
@@ -48,7 +49,7 @@ class Host:
             cgroups.create(self.cgroup)
         command = [
             "setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--uts", "--ipc", "--pid", "--kill-child", "--mount-proc",
-            "sh", str(_INIT), self.name, str(self._paths.binaries), str(self._paths.logs),
+            *self._uptime_flags(), "sh", str(_INIT), self.name, str(self._paths.binaries), str(self._paths.logs),
         ]  # fmt: skip
         # Linux's autogroups share the CPU among sessions, and every container has its own.
         # With one share for all hosts, kube-proxy falls seconds behind the Pods on a busy machine.
@@ -67,6 +68,22 @@ class Host:
         with self._process.stdout as output:
             if not output.readline():
                 raise LabError(f"{self.name} did not boot; see {log.name}")
+
+    @contextlib.contextmanager
+    def own_uptime(self) -> Iterator[None]:
+        """Let a boot within the context reset the host's uptime, so that its speaker waits as after a real one."""
+        marker = self.disk / _OWN_UPTIME
+        marker.touch()
+        try:
+            yield
+        finally:
+            marker.unlink()
+
+    def _uptime_flags(self) -> list[str]:
+        if not (self.disk / _OWN_UPTIME).exists():
+            return []
+        uptime_s = int(time.clock_gettime(time.CLOCK_BOOTTIME))
+        return ["--time", f"--boottime=-{uptime_s}"]
 
     async def power_off(self) -> None:
         """Kill all its processes, and wait until they are gone."""

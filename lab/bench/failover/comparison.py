@@ -88,6 +88,8 @@ FAILOVER: Final = Section(
         Row("it loses power, DNS requests with `Local`", "power", DNS),
         Row("it is silent for 1.5 s", "silence-1.5", "l2-cluster"),
         Row("a planned move and its return", "maintenance", "l2-cluster"),
+        Row("it reboots and returns, `Cluster`", "node-reboot", "l2-cluster"),
+        Row("it reboots and returns, Traefik with `Local`", "node-reboot", "ingress"),
     ),
 )
 INGRESS: Final = Section(
@@ -120,7 +122,7 @@ ROUTED: Final = Section(
 LAYER2: Final = Mode(
     columns=products.COMPARED,
     sections=(FAILOVER, INGRESS),
-    scenarios=("maintenance", "silence-1.5", "power", *INGRESS_VICTIMS),
+    scenarios=("maintenance", "silence-1.5", "power", "node-reboot", *INGRESS_VICTIMS),
     default_runs=3,
     results_file="results.jsonl",
 )

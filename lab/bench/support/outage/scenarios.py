@@ -43,6 +43,10 @@ FLAP_S: Final = 1
 SLOW_S: Final = 15
 MAINTENANCE_S: Final = 3
 PROXY_LAG_S: Final = 3
+SHUTDOWN_S: Final = 10
+OFF_S: Final = 15
+PROXY_LATE_S: Final = 8
+"""With kubeadm, kube-proxy is a Pod, so other Pods start before it has rules."""
 
 
 @contextmanager
@@ -84,6 +88,12 @@ def _slow_link(bed: Testbed) -> Iterator[None]:
         time.sleep(SLOW_S)
         with events.delay(bed, bed.victim, 1):  # This lets the frames arrive that are on their way.
             yield
+
+
+def _node_reboot(bed: Testbed) -> None:
+    shutdown = events.power_off(bed, bed.victim, halt_s=SHUTDOWN_S, kube_proxy_late_s=PROXY_LATE_S)
+    with bed.cluster.hosts[bed.victim].own_uptime(), shutdown:
+        time.sleep(OFF_S)
 
 
 def _speaker_killed(bed: Testbed) -> None:
@@ -178,6 +188,14 @@ SCENARIOS: Final = {
     "two-nodes": _recommended("one of two nodes loses power", Testbed.power_cut, EACH_NODE[:2], layout="two-nodes"),
     "rollout": Scenario("rolling restart of the speakers", _speaker_rollout),
     "maintenance": Scenario("a planned move and its return", _maintenance, products=("default", "recommended", "metallb")),
+    "node-reboot": Scenario(
+        "a node shuts down and boots",
+        _node_reboot,
+        ("l2-local", "l2-cluster", "ingress"),
+        watch_s=45,
+        limit_s=120,
+        products=("default", "recommended", "metallb"),
+    ),
     "killed": Scenario("a speaker is killed and restarts", _speaker_killed),
     **{f"silence-{s}": Scenario(f"a node is silent for {s} s", partial(_interruption, s)) for s in SILENCES_S},
     "flap": Scenario(f"a node loses carrier for {FLAP_S} s", partial(_interruption, FLAP_S, keeps_carrier=False)),
