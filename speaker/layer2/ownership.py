@@ -241,14 +241,14 @@ class Ownership:
         self._defend(self.defense.handle(speakers, self._loop.time()))
 
     def reannounce_after_partition(self, healed_partitions: int) -> None:
-        """Announce all IPs once after a network partition heals, because the other side may have announced them too."""
+        """Announce all IPs again after a network partition heals, because the other side may have announced them too."""
         if healed_partitions != self._healed_partitions:
             self._healed_partitions = healed_partitions
             self._reannounce_timer.no_later_than(self._loop.time() + REANNOUNCE_AFTER_S)
 
     def _reannounce(self) -> None:
         staying = [address for address in self._engine.owned() if address not in self.handover]
-        self._engine.announce(staying, once=True)
+        self._engine.announce(staying)  # With all rounds: a client that misses a single frame would stay with the other side.
 
     def _before_announcing(self, addresses: Collection[IPAddress]) -> None:
         if self._moves is not None:

@@ -477,8 +477,8 @@ async def test_healed_partition_reannounces(stage: Stage, monkeypatch: pytest.Mo
     stage.sent_frames()
     stage.healed_partitions += 1
     stage.dirty.set()
-    await until(lambda: wire.sent, "an announcement")
-    assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")]
+    await until(lambda: len(wire.sent) >= 10, "five more rounds")
+    assert stage.sent_frames() == [(1, "192.0.2.10"), (2, "192.0.2.10")] * 5
 
 
 async def test_a_takeover_is_measured_by_phase(stage: Stage) -> None:
