@@ -19,7 +19,7 @@ import pytest
 from lab.cluster.base_handle import Handle
 from lab.faults.model import LinkDown
 from lab.harness.overlap import fault
-from lab.harness.site import Site, apply_manifests
+from lab.harness.site import SYSTEM, Site, apply_manifests
 from lab.harness.stage import Stage
 from lab.network import netns
 from lab.network.topology import CLIENT
@@ -63,6 +63,7 @@ def install(lab: Lab, old_release: Path, old_nodes: Collection[str], *components
     """Install this checkout, with the old release's speakers on some nodes."""
     site = Site(lab.paths)
     apply_manifests(site, *components)
+    site.user.run("set", "env", "daemonset/speaker", "--namespace", SYSTEM, "METALLB_PREEMPT_DELAY=35")
     command = release_command(old_release, old_nodes)
     site.set_speaker_containers([container | {"command": command} for container in site.speaker_containers()], "RollingUpdate")
 
@@ -133,9 +134,9 @@ def test_no_ip_has_two_owners_or_loses_its_last_route(lab: Lab, old_release: Pat
     assert findings == []
 
 
-@pytest.fixture(scope="module")
-def previous_release() -> Iterator[Path]:
-    with release_at("af2a334b") as folder:
+@pytest.fixture(scope="module", params=["af2a334b", "d24134d2"])
+def previous_release(request: pytest.FixtureRequest) -> Iterator[Path]:
+    with release_at(request.param) as folder:
         yield folder
 
 

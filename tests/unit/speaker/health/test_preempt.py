@@ -1,6 +1,5 @@
 """The preempt delay: its timer, what counts as a dropout, and its effect on elections."""
 
-
 import pytest
 from msgspec.structs import replace
 
