@@ -62,7 +62,7 @@ class Overview:
         if self.unknown:
             return "UNKNOWN", f"could not verify {join_limited(self.unknown, 5)}"
         if self.warnings:
-            return "WARN", f"warnings: {len(self.warnings)}"
+            return "WARN", f"only warnings: {len(self.warnings)}"
         if self.read_failures:
             return "WARN", "no problems found, but some data could not be read"
         return "OK", "no problems found in what the cluster reports; `lbctl probe` tests an IP from a client"
@@ -210,7 +210,7 @@ def _pool_count(facts: Facts, usages: Sequence[PoolUsage]) -> _Count:
         free = sum(usage.free for usage in usages if usage.free is not None)
         return _Count(
             json=f"{total}; {used} addresses in use, {free} free",
-            text=f"{total} total, {used} IPs in use, {free} available",
+            text=f"{total} total, {used} {'IP' if used == 1 else 'IPs'} in use, {free} available",
             numbers={"total": total, "in_use": used, "free": free},
         )
     if usages:
