@@ -17,6 +17,7 @@ NO_ANNOTATIONS = {
     "holders/v1",
     "host-vote/v1",
     "host-findings/v1",
+    "shutdown/v1",
     "connections/v1",
     "connections-query/v1",
 }

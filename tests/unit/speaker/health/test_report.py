@@ -107,9 +107,19 @@ def test_only_the_new_speaker_says_whether_it_loads_its_rules(stand_ins, steers)
     assert health.restart.loads_rules == (steers is Steers.LOADING)
 
 
+def as_read_by_0_10(value):
+    """Drop the fields that were appended to a report later, as that release does."""
+    if not isinstance(value, list):
+        return value
+    is_report = value[:1] == ["health1"]
+    known = value[:16] if is_report else value
+    return [as_read_by_0_10(item) for item in known]
+
+
 @pytest.mark.parametrize(("recorded", "report"), RECORDED_BY_0_10)
 def test_a_restart_has_the_released_bytes(recorded, report):
-    assert encode(report).hex() == recorded
+    fields = as_read_by_0_10(msgspec.msgpack.decode(encode(report)))
+    assert msgspec.msgpack.encode(fields).hex() == recorded
     assert decode(bytes.fromhex(recorded)) == report
 
 
