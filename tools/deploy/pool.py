@@ -91,9 +91,9 @@ def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entr
         is_untouched = set(current) == set(last)
     elif _was_set_by_deploy(existing):
         return False
-    else:
+    else:  # Without a record, POOL may only extend a plain range.
         last = ranges_of(last_applied(existing))
-        is_untouched = False
+        is_untouched = len(current) == 1 and any(current[0].first in span and current[0].last in span for span in ranges)
     if set(ranges) == set(last):
         return True
     if is_untouched:

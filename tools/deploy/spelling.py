@@ -24,7 +24,7 @@ SYNONYMS: Final = {
     "HELMKUBECONTEXT": "CONTEXT",
     "VALUESFILE": "VALUES",
 }
-ORDINARY_WORDS: Final = frozenset({"CONTENT", "VALUE"})
+ORDINARY_WORDS: Final = frozenset({"CONTENT", "CTX", "VALUE"})
 CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS")
 """Without one of these, a run deploys something else. Without another, it stops or does the same."""
 
@@ -71,7 +71,7 @@ def require_none_in(environment: Mapping[str, str], context: str) -> None:
     """Raise DeployError if the environment has a variable only under another spelling. `context` is the one in use."""
     for name, value in environment.items():
         variable = meant(name, CHANGE_THE_OUTCOME)
-        if not value or not variable or environment.get(variable) or name in ORDINARY_WORDS:
+        if value in {"", "0"} or not variable or environment.get(variable) or name in ORDINARY_WORDS:
             continue
         if (variable, value) != ("CONTEXT", context):
             raise DeployError(f"{name} is set, but make deploy reads only {variable}", f"Set {variable}, or unset {name}.")

@@ -8,7 +8,6 @@ import subprocess
 import warnings
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import compress, pairwise
 from pathlib import Path
@@ -147,8 +146,10 @@ class Ssh:
 
 def _import(login: Login, name: str, archive: Path) -> None:
     login.output("images import -", "import the image", archive)
-    with suppress(DeployError):  # keep_builds() tries again, and warns.
+    try:
         _pin(login, name)
+    except DeployError as error:  # sudo may allow only the import.
+        shell.note(f"WARNING: garbage collection may delete the image: {error.cause}")
 
 
 def _pin(login: Login, name: str) -> None:

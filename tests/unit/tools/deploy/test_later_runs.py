@@ -65,6 +65,13 @@ def test_an_edited_pool_is_not_overwritten(last):
         pool.keeps_its_edit(edited, pool.parse(["192.0.2.20-49"]), last)
 
 
+def test_a_range_without_a_record_may_grow_but_not_shrink():
+    existing = {"metadata": {"generation": 2}, "spec": {"addresses": ["192.0.2.20-192.0.2.39"]}}
+    assert not pool.keeps_its_edit(existing, pool.parse(["192.0.2.20-49"]), None)
+    with pytest.raises(DeployError, match="set elsewhere"):
+        pool.keeps_its_edit(existing, pool.parse(["192.0.2.20-29"]), None)
+
+
 @pytest.mark.parametrize("name", ["DRYRUN", "dry_run", "DRY_RNU", "KUBE_CONTEXT", "CONTXT", "VALUES_FILE", "INGRES", "POOLS"])
 def test_a_misspelled_variable_is_refused_before_and_after_make(name):
     with pytest.raises(DeployError, match=name):
@@ -75,7 +82,9 @@ def test_a_misspelled_variable_is_refused_before_and_after_make(name):
 
 def test_the_variables_of_other_programs_pass():
     options.parse(["--make-variables=KUBECONFIG PYTHON3 https_proxy DOCKER_HOST", "--make-goals=clean deploy docs"])
-    spelling.require_none_in({"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "ZPOOL": "a"}, "lab")
+    spelling.require_none_in(
+        {"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "ZPOOL": "a", "CTX": ".", "DRY": "0"}, "lab"
+    )
 
 
 @pytest.mark.parametrize("name", ["recomended", "recommended", "speaker.standIn.enabled", "\xa0\xa0enabled", "crds.keep:true"])
