@@ -126,7 +126,7 @@ async def test_without_the_gateway_failing_remote_clients_are_reported(site, nam
         assert not site.working([Flow(REMOTE, address) for address in NEAR])
         async with speaker({}) as paths:
             found = await until(paths.asymmetric, "the report")
-            assert {entry["first"] for entry in found} == set(NEAR)
+            assert {entry.first for entry in found} == set(NEAR)
 
 
 def overwriting(hook, priority, statement):

@@ -45,7 +45,7 @@ def test_a_booted_node_waits_for_its_health_check_ports(workloads, direct, kube_
         assert announces(home)
 
     ip = Ip(host=70, mode="layer2", policy="Local", workloads=workloads, direct=direct)
-    run(Layout(nodes=2, recommended=direct, ips=(ip,), web_on=()), script)
+    run(Layout(nodes=2, recommended=direct, ips=(ip,), web_on=()), script, flags=["--preempt-delay=0"])
 
 
 def test_a_node_that_is_off_for_good_does_not_prolong_a_later_isolation():

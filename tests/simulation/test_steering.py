@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from speaker.decide.promises import PREEMPT_DELAY_S
 from tests.support.losses.allowed_losses import IDLE_MAX_S
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX
@@ -88,7 +89,7 @@ def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seco
         connections.connect()
         await asyncio.sleep(20)
         await controls.start_speaker(node)
-        await asyncio.sleep(15)
+        await asyncio.sleep(PREEMPT_DELAY_S + 15)
         assert owners.current == owners.home
         assert len(connections.reset) == served
         connections.connect(12)
