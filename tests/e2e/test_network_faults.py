@@ -81,7 +81,7 @@ def test_doctor_names_rp_filter_and_lost_carrier(lab: Lab) -> None:
 
 async def test_doctor_names_both_sides_of_a_lossy_uplink(lab: Lab) -> None:
     def names_both_sides() -> bool:
-        findings = [finding["finding"] for finding in doctor(lab) if finding["code"] == "LB180"]
+        findings = [finding["finding"] for finding in doctor(lab, "warnings") if finding["code"] == "LB180"]
         return any("of n2, n3 unanswered, and answers n1; no IP moves" in text for text in findings)
 
     async with a_stage(lab, "web") as stage:

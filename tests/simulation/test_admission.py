@@ -29,7 +29,7 @@ def simulate(script, seed=0, *, conflict_detection=False, starts_itself=False):
         await script(controls, segment)
         assert segment.violations == []
 
-    run(LAYOUT, on_segment, seed=seed)
+    run(LAYOUT, on_segment, seed=seed, flags=["--preempt-delay=0"])
 
 
 def publish_rules(node, rules):

@@ -18,7 +18,7 @@ each_seed = pytest.mark.parametrize("seed", range(9 if LONG else 1))
 """A seed also sets the number of nodes, from 2 to 4."""
 
 
-def simulate(script, seed=0, *, nodes=0, direct=True, sprays=True, dropped=()):
+def simulate(script, seed=0, *, nodes=0, direct=True, sprays=True, dropped=(), preempt_delay_s=0):
     """Run a script once there are open connections to one Cluster Service. Return the probes that were sent."""
     nodes = nodes or 2 + (seed + 1) % 3
     names = tuple(f"n{number}" for number in range(1, nodes + 1))
@@ -36,7 +36,8 @@ def simulate(script, seed=0, *, nodes=0, direct=True, sprays=True, dropped=()):
         await script(controls, connections)
         sent.extend(probe_filter.sent)
 
-    run(Layout(nodes=nodes, recommended=True, ips=(ip,), web_on=names), with_connections, seed=seed)
+    layout = Layout(nodes=nodes, recommended=True, ips=(ip,), web_on=names)
+    run(layout, with_connections, seed=seed, flags=[f"--preempt-delay={preempt_delay_s}"])
     return sent
 
 
@@ -132,6 +133,21 @@ def test_with_per_flow_ecmp_no_connection_breaks_that_opens_while_a_booted_node_
         assert connections.count_on(node)
 
     simulate(script, seed, sprays=False)
+
+
+@each_seed
+def test_a_booted_node_gets_its_share_after_the_preempt_delay_without_breaking_a_connection(seed):
+    async def script(controls, connections):
+        node = controls.chance.choice(controls.nodes)
+        served = await cut_power(controls, connections, node)
+        await controls.start_speaker(node)
+        await keep_connecting(connections, 9)
+        assert not connections.count_on(node)
+        await keep_connecting(connections, 4, interval_s=0.02)
+        assert len(connections.reset) == served
+        assert connections.count_on(node)
+
+    simulate(script, seed, sprays=False, preempt_delay_s=10)
 
 
 def test_a_booted_node_advertises_only_once_its_rules_are_loaded():

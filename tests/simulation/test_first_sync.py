@@ -61,7 +61,8 @@ def test_a_slow_first_sync_fails_no_request(recommended, nodes, ports, late_s, f
         assert controls.lines("first_garp_sent", "n2")
         assert not stage.outcome.failed
 
-    assert not run_script(layout(recommended=recommended, nodes=nodes, health_port=bool(ports)), script).findings
+    site = layout(recommended=recommended, nodes=nodes, health_port=bool(ports))
+    assert not run_script(site, script, flags=["--preempt-delay=0"]).findings  # The delay would hide an early return.
 
 
 @pytest.mark.parametrize("ports", [BOTH_PORTS, [HEALTHZ_PORT]], ids=["metrics", "no metrics"])
