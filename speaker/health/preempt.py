@@ -3,14 +3,14 @@
 After a boot, Pods may be ready before they work. A node that keeps dropping out would break connections at each return.
 
     state            meaning                                  next state
-    (none)           the node has been serving                DROPPED_OUT at a repeated dropout
+    (none)           the node has been serving                WAIVED at a dropout; DROPPED_OUT at a repeated one
     BOOTING          it has yet to join, or to get its rules  AFTER_BOOT, or WAIVED
     DROPPED_OUT      it is away again, or only just back      AFTER_DROPOUTS, or WAIVED
     AFTER_BOOT       it waits                                 none, after the delay
     AFTER_DROPOUTS   it waits                                 none, after a hold-down that doubles with each dropout
-    WAIVED           all other nodes were away too            none, after the delay
+    WAIVED           it was away only once, or all were       none on its return; after the delay if all were away
 
-WAIVED is published, so that the first node to return from a site's power cut does not make the later ones wait.
+WAIVED is published, so that the first node to return from an outage of the whole site does not make the others wait.
 """
 
 from __future__ import annotations
@@ -55,6 +55,9 @@ class PreemptTimer:
         """
         is_new_outage = self._dropout_ends_at == math.inf
         self._dropout_ends_at = now + RETURN_S
+        if self.state in {None, PreemptState.WAIVED}:
+            self.state = PreemptState.WAIVED
+            self.ends_at = math.inf
         if not is_new_outage:
             return
         if self._hold_down is None or self._hold_down.is_stable(now):
@@ -62,7 +65,7 @@ class PreemptTimer:
             return
         self._hold_down.double(at_least_s=self._delay_s)
         self.ends_at = math.inf
-        if self.state in {None, PreemptState.WAIVED}:
+        if self.state is PreemptState.WAIVED:
             self.state = PreemptState.DROPPED_OUT
 
     def update(self, now: float, *, is_ready: bool, others_stayed: bool) -> None:
@@ -72,7 +75,7 @@ class PreemptTimer:
         if self._hold_down is not None and now >= self._dropout_ends_at:
             self._dropout_ends_at = math.inf
             wait_s = self._hold_down.length_s
-            if wait_s:
+            if wait_s or self.state is PreemptState.WAIVED:
                 self._wait(PreemptState.AFTER_DROPOUTS, wait_s, now, others_stayed=others_stayed)
             if self.state is PreemptState.WAIVED:  # The outage of a switch does not lengthen a node's next wait.
                 self._hold_down.length_s = 0.0

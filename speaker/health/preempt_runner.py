@@ -119,6 +119,7 @@ class PreemptRunner:
         ends_at = self._delay.ends_at
         if (state, ends_at, self._covers_routes) == self._published:
             return
+        state_before, *_ = self._published
         self._published = (state, ends_at, self._covers_routes)
         if ends_at == math.inf:
             self._place = LAST_PLACE
@@ -127,7 +128,8 @@ class PreemptRunner:
         log = get_logger("health")
         if state is None:
             delay = None
-            log.info("preempt_delay_ended")
+            if state_before is not PreemptState.WAIVED:
+                log.info("preempt_delay_ended")
         elif ends_at == math.inf:
             delay = PreemptDelay(state, UNKNOWN_END, self._covers_routes)
         else:

@@ -52,6 +52,15 @@ def test_the_delay_doubles_up_to_a_limit_and_is_forgotten():
     assert wait_after_dropout(timer, timer.ends_at + STABLE_S) == 0
 
 
+@pytest.mark.parametrize(("others_stayed", "state"), [(True, None), (False, PreemptState.WAIVED)])
+def test_a_node_in_its_first_outage_does_not_claim_to_have_stayed(others_stayed, state):
+    timer = PreemptTimer(35, has_just_booted=False)
+    timer.on_dropout(10)
+    assert timer.state is PreemptState.WAIVED
+    timer.update(timer.wake_at, is_ready=True, others_stayed=others_stayed)
+    assert timer.state is state
+
+
 def test_outages_of_all_nodes_do_not_add_up():
     timer = PreemptTimer(35, has_just_booted=False)
     assert [wait_after_dropout(timer, at, others_stayed=False) for at in (0, 20, 40)] == [0, 0, 0]
