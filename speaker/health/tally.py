@@ -73,7 +73,8 @@ def compare(own: Tally, others: Mapping[NodeName, Tally]) -> Loss | None:
     if not is_clearly_worse(own, others.values()):
         return None
     lossy = [node for node, other in others.items() if _WORSE_FACTOR * other.share > own.share]
-    well = [node for node, other in others.items() if node not in lossy and _difference(own, other) >= _EVIDENCE_OF_ONE]
+    better = [node for node, other in others.items() if node not in lossy and _difference(own, other) >= _EVIDENCE_OF_ONE]
+    well = [node for node in better if others[node].share <= TOLERATED]
     majority = (1 + len(others)) // 2 + 1
     if len(well) >= majority:
         return Loss(own.share, lossy, well, is_minority=True)

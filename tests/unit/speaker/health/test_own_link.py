@@ -181,6 +181,10 @@ def test_lost_carrier_is_an_outage_if_it_lasts_and_spares_another_node(down_s, o
     assert pair.own.is_flapping is flaps
 
 
+def test_a_node_that_only_loses_less_is_not_well():
+    assert compare(Tally(40, 60), {"n2": Tally(100, 0), "n3": Tally(88, 12)}) is None
+
+
 def test_an_outage_that_nobody_confirms_is_dropped():
     link = OwnLink(0)
     link.set_carrier(10, has_carrier=False, patience_s=2.5)
