@@ -114,6 +114,8 @@ def memberlist_findings(facts: Facts) -> list[Finding]:
     for member in members(facts):
         # A speaker that is cut off itself misses all others, which says nothing about them.
         observers = _missed_by(member, facts) - explained
+        if member.gossip is not None:  # A suspicion is refuted or becomes a death within seconds.
+            observers = observers.difference(member.gossip.get("suspect", ()))
         if member.node in explained or not observers:
             continue
         wrong_routes = [_wrong_route(member.node, observer, facts) for observer in sorted(observers)]
