@@ -115,8 +115,10 @@ def test_a_sudo_that_allows_only_the_import_gets_a_warning(capsys):
     rule = f"admin ALL=(ALL) NOPASSWD: {ctr} version, {ctr} images import -"
     (shell.WORK / "sudoers").write_text(f"{SUDO_DEFAULTS}\n{rule}\n")
     destination = ssh.prepare(["admin@n1"], [node("n1")], [])
-    destination.keep_builds(deliver(destination, b"code"), "")
-    assert capsys.readouterr().out.count("garbage collection") == 1
+    tag = deliver(destination, b"code")
+    assert capsys.readouterr().out.count("garbage collection may delete the image: cannot pin") == 1
+    destination.keep_builds(tag, "")
+    assert capsys.readouterr().out.count("garbage collection may delete the image that a rollback needs") == 1
 
 
 def test_without_a_terminal_the_missing_password_is_named():
