@@ -33,7 +33,7 @@ pytestmark = [core, pytest.mark.needs("root", "nginx", "nft", "conntrack", "curl
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    """A lab for this file alone, because the session's has the default install."""
+    """A lab for this file alone, because the session's has the basic install."""
     with running_lab("recommended") as made:
         apply_manifests(made.handle, "recommended")
         yield made

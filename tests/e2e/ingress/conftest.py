@@ -17,7 +17,7 @@ from tests.support.labs import Lab, running_lab
 
 @pytest.fixture
 def shop(lab: Lab, tmp_path: Path) -> Iterator[Shop]:
-    """The shop in the session's lab, which has three nodes and the default install."""
+    """The shop in the session's lab, which has three nodes and the basic install."""
     install(lab)
     with open_shop(lab, tmp_path) as opened:
         yield opened

@@ -72,7 +72,7 @@ def stories() -> dict[str, Story]:
 
 
 def _with_short_shutdowns(told: Story) -> Story:
-    """A long one would mostly measure how long the default install waits for Kubernetes."""
+    """A long one would mostly measure how long the basic install waits for Kubernetes."""
     events = (replace(event, halt_s=None) if isinstance(event, story.PowerOff) else event for event in told.events)
     return replace(told, events=tuple(events))
 
