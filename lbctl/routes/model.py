@@ -1,0 +1,209 @@
+"""Ingresses, HTTPRoutes, Gateways and their classes, reduced to what decides the way of a request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final, Generic, TypeVar
+
+from config.model import Selector
+from metallb_py.kube.objects import Condition
+
+T = TypeVar("T")
+CLASS_ANNOTATION: Final = "kubernetes.io/ingress.class"
+
+
+class PathMatch(Enum):
+    """How a rule compares its path with that of a request."""
+
+    EXACT = auto()
+    PREFIX = auto()
+    PATTERN = auto()
+    """The controller decides: it may be a prefix or a regular expression."""
+    DEFAULT = auto()
+    """The default backend, for requests that no rule matches."""
+
+
+@dataclass(frozen=True, slots=True)
+class Backend:
+    """Where a rule sends requests. `key` is namespace/name, and `port` the number or name of a Service's port."""
+
+    key: str
+    port: int | str = 0
+    kind: str = "Service"
+
+    def __str__(self) -> str:
+        return f"{self.key}:{self.port}" if self.kind == "Service" else f"{self.kind} {self.key}"
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """One host and path, with its backends. An empty host stands for all."""
+
+    host: str
+    path: str
+    match: PathMatch
+    backends: tuple[Backend, ...]
+    conditional: bool = False
+    """Whether a request also needs certain headers, query parameters or another method than GET."""
+    has_filters: bool = False
+
+    def __str__(self) -> str:
+        return "any other request" if self.match is PathMatch.DEFAULT else f"{self.host or '*'}{self.path}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Named:
+    """An object whose class is named after its kind. `key` is namespace/name."""
+
+    key: str
+
+    @property
+    def kind(self) -> str:
+        """Its kind in the API."""
+        return type(self).__name__
+
+    @property
+    def namespace(self) -> str:
+        """Its namespace."""
+        return self.key.partition("/")[0]
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self.key.partition("/")[2]
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.key}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route(Named):
+    """What Ingresses and HTTPRoutes have in common."""
+
+    rules: tuple[Rule, ...] = ()
+
+    @property
+    def backends(self) -> tuple[Backend, ...]:
+        """The distinct backends of all rules."""
+        return tuple(dict.fromkeys(backend for rule in self.rules for backend in rule.backends))
+
+    @property
+    def backend_services(self) -> tuple[str, ...]:
+        """The Services among them, as namespace/name. They need not exist."""
+        return tuple(dict.fromkeys(backend.key for backend in self.backends if backend.kind == "Service"))
+
+
+@dataclass(frozen=True, slots=True)
+class Certificate:
+    """An entry of an Ingress's spec.tls. `secret` is namespace/name, or empty for the controller's default."""
+
+    hosts: tuple[str, ...]
+    secret: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ingress(Route):
+    """An Ingress. `addresses` are the IPs and host names in its status."""
+
+    class_name: str = ""
+    addresses: tuple[str, ...] = ()
+    certificates: tuple[Certificate, ...] = ()
+    annotations: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def wanted_class(self) -> str:
+        """The class that its spec or the legacy annotation names."""
+        return self.class_name or self.annotations.get(CLASS_ANNOTATION, "")
+
+
+@dataclass(frozen=True, slots=True)
+class Parent:
+    """The Gateway that an HTTPRoute asks for, and what that Gateway's controller has answered."""
+
+    key: str
+    kind: str = "Gateway"
+    section: str = ""
+    port: int = 0
+    conditions: tuple[Condition, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HTTPRoute(Route):
+    """An HTTPRoute."""
+
+    parents: tuple[Parent, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Listener:
+    """A listener of a Gateway. `routes_from` is Same, All or Selector."""
+
+    name: str
+    port: int
+    protocol: str
+    host: str
+    routes_from: str
+    namespaces: Selector
+    attached_routes: int
+    conditions: tuple[Condition, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Gateway(Named):
+    """A Gateway. `addresses` are the IPs and host names in its status."""
+
+    class_name: str
+    addresses: tuple[str, ...]
+    listeners: tuple[Listener, ...]
+    conditions: tuple[Condition, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ControllerClass:
+    """An IngressClass or a GatewayClass."""
+
+    name: str
+    controller: str
+    is_default: bool
+    labels: Mapping[str, str]
+    conditions: tuple[Condition, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Listed(Generic[T]):
+    """The objects of a kind that could be read. Only if they are `complete` does a missing one not exist."""
+
+    items: tuple[T, ...] = ()
+    complete: bool = False
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self.items)
+
+
+@dataclass(frozen=True, slots=True)
+class Routing:
+    """All objects of a cluster that route requests."""
+
+    ingresses: Listed[Ingress] = field(default_factory=Listed)
+    ingress_classes: Listed[ControllerClass] = field(default_factory=Listed)
+    http_routes: Listed[HTTPRoute] = field(default_factory=Listed)
+    gateways: Listed[Gateway] = field(default_factory=Listed)
+    gateway_classes: Listed[ControllerClass] = field(default_factory=Listed)
+
+    def gateway(self, parent: Parent) -> Gateway | None:
+        """Return the Gateway that a route asks for."""
+        if parent.kind != "Gateway":
+            return None
+        return next((gateway for gateway in self.gateways if gateway.key == parent.key), None)
+
+    def class_of(self, entry: Ingress | Gateway) -> ControllerClass | None:
+        """Return the class that an object names, or else the default IngressClass."""
+        if isinstance(entry, Gateway):
+            classes = [known for known in self.gateway_classes if known.name == entry.class_name]
+        elif entry.wanted_class:
+            classes = [known for known in self.ingress_classes if known.name == entry.wanted_class]
+        else:
+            classes = [known for known in self.ingress_classes if known.is_default]
+        return classes[0] if classes else None

@@ -1,0 +1,171 @@
+"""Turns the API's Ingresses, HTTPRoutes, Gateways and classes into those of model.py. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from config.model import Requirement, Selector
+from lbctl.documents.trees import at, objects_at
+from lbctl.routes.model import (
+    Backend,
+    Certificate,
+    ControllerClass,
+    Gateway,
+    HTTPRoute,
+    Ingress,
+    Listener,
+    Parent,
+    PathMatch,
+    Rule,
+)
+from metallb_py.kube.objects import Condition, RawObject
+
+Tree = Mapping[str, Any]
+_DEFAULT_CLASS: Final = "ingressclass.kubernetes.io/is-default-class"
+_MATCHES: Final = {"Exact": PathMatch.EXACT, "Prefix": PathMatch.PREFIX, "PathPrefix": PathMatch.PREFIX}
+
+
+def ingress(raw: RawObject) -> Ingress:
+    """Parse an Ingress."""
+    certificates = []
+    for entry in objects_at(raw.document, "spec.tls"):
+        name = at(entry, "secretName", "")
+        secret = f"{raw.metadata.namespace}/{name}" if name else ""
+        certificates.append(Certificate(tuple(at(entry, "hosts", list[str]())), secret))
+    published = objects_at(raw.document, "status.loadBalancer.ingress")
+    return Ingress(
+        key=raw.key,
+        rules=tuple(_ingress_rules(raw)),
+        class_name=at(raw.document, "spec.ingressClassName", ""),
+        addresses=tuple(at(entry, "ip", "") or at(entry, "hostname", "") for entry in published),
+        certificates=tuple(certificates),
+        annotations=raw.metadata.annotations or {},
+    )
+
+
+def _ingress_rules(raw: RawObject) -> Iterator[Rule]:
+    namespace = raw.metadata.namespace
+    for rule in objects_at(raw.document, "spec.rules"):
+        host = at(rule, "host", "")
+        paths = objects_at(rule, "http.paths")
+        for path in paths:
+            match = _MATCHES.get(at(path, "pathType", ""), PathMatch.PATTERN)
+            yield Rule(host, at(path, "path", "") or "/", match, (_ingress_backend(path["backend"], namespace),))
+    if default := at(raw.document, "spec.defaultBackend", dict[str, Any]()):
+        yield Rule("", "/", PathMatch.DEFAULT, (_ingress_backend(default, namespace),))
+
+
+def _ingress_backend(backend: Tree, namespace: str) -> Backend:
+    if "resource" in backend:
+        return Backend(f"{namespace}/{at(backend, 'resource.name', '')}", kind=at(backend, "resource.kind", ""))
+    number = at(backend, "service.port.number", 0)
+    name = at(backend, "service.port.name", "")
+    return Backend(f"{namespace}/{at(backend, 'service.name', '')}", number or name)
+
+
+def http_route(raw: RawObject) -> HTTPRoute:
+    """Parse an HTTPRoute."""
+    namespace = raw.metadata.namespace
+    answers = {}
+    for status in objects_at(raw.document, "status.parents"):
+        answers[_parent(status.get("parentRef", {}), namespace)] = _conditions(status, raw)
+    asked = [_parent(reference, namespace) for reference in objects_at(raw.document, "spec.parentRefs")]
+    parents = tuple(replace(parent, conditions=answers.get(parent, ())) for parent in asked)
+    return HTTPRoute(key=raw.key, rules=tuple(_route_rules(raw)), parents=parents)
+
+
+def _key(reference: Tree, namespace: str) -> str:
+    return f"{at(reference, 'namespace', namespace)}/{at(reference, 'name', '')}"
+
+
+def _parent(reference: Tree, namespace: str) -> Parent:
+    kind = at(reference, "kind", "Gateway")
+    return Parent(_key(reference, namespace), kind, at(reference, "sectionName", ""), at(reference, "port", 0))
+
+
+def _route_rules(raw: RawObject) -> Iterator[Rule]:
+    hosts = at(raw.document, "spec.hostnames", list[str]()) or [""]
+    for rule in objects_at(raw.document, "spec.rules"):
+        backends = tuple(_route_backends(rule, raw.metadata.namespace))
+        for match in objects_at(rule, "matches") or [{}]:
+            how = _MATCHES.get(at(match, "path.type", "PathPrefix"), PathMatch.PATTERN)
+            conditional = bool(match.get("headers") or match.get("queryParams")) or at(match, "method", "GET") != "GET"
+            for host in hosts:
+                yield Rule(host, at(match, "path.value", "/"), how, backends, conditional, bool(rule.get("filters")))
+
+
+def _route_backends(rule: Tree, namespace: str) -> Iterator[Backend]:
+    for reference in objects_at(rule, "backendRefs"):
+        kind = at(reference, "kind", "Service")
+        group = at(reference, "group", "")
+        if group not in {"", "core"}:
+            kind += f".{group}"
+        if at(reference, "weight", 1) > 0:
+            yield Backend(_key(reference, namespace), at(reference, "port", 0), kind)
+
+
+def gateway(raw: RawObject) -> Gateway:
+    """Parse a Gateway."""
+    statuses = {at(status, "name", ""): status for status in objects_at(raw.document, "status.listeners")}
+    listeners = []
+    for spec in objects_at(raw.document, "spec.listeners"):
+        name = at(spec, "name", "")
+        status = statuses.get(name, {})
+        listener = Listener(
+            name=name,
+            port=at(spec, "port", 0),
+            protocol=at(spec, "protocol", ""),
+            host=at(spec, "hostname", ""),
+            routes_from=at(spec, "allowedRoutes.namespaces.from", "Same"),
+            namespaces=selector(spec, "allowedRoutes.namespaces.selector"),
+            attached_routes=at(status, "attachedRoutes", 0),
+            conditions=_conditions(status, raw),
+        )
+        listeners.append(listener)
+    return Gateway(
+        key=raw.key,
+        class_name=at(raw.document, "spec.gatewayClassName", ""),
+        addresses=tuple(at(entry, "value", "") for entry in objects_at(raw.document, "status.addresses")),
+        listeners=tuple(listeners),
+        conditions=_conditions(raw.document.get("status", {}), raw),
+    )
+
+
+def controller_class(raw: RawObject) -> ControllerClass:
+    """Parse an IngressClass or a GatewayClass."""
+    annotations = raw.metadata.annotations or {}
+    return ControllerClass(
+        name=raw.metadata.name,
+        controller=at(raw.document, "spec.controller", "") or at(raw.document, "spec.controllerName", ""),
+        is_default=annotations.get(_DEFAULT_CLASS) == "true",
+        labels=raw.metadata.labels or {},
+        conditions=_conditions(raw.document.get("status", {}), raw),
+    )
+
+
+def selector(tree: Tree, path: str) -> Selector:
+    """Parse the label selector at a path. An absent one selects everything."""
+    labels = at(tree, f"{path}.matchLabels", dict[str, str]())
+    requirements = [Requirement(key, "In", frozenset({value})) for key, value in labels.items()]
+    for expression in objects_at(tree, f"{path}.matchExpressions"):
+        values = frozenset(at(expression, "values", list[str]()))
+        requirements.append(Requirement(expression["key"], expression["operator"], values))
+    return Selector(tuple(requirements))
+
+
+def _conditions(status: Tree, raw: RawObject) -> tuple[Condition, ...]:
+    """Return the conditions, except for those about an earlier version of the spec."""
+    generation = raw.metadata.generation
+    conditions = []
+    for entry in objects_at(status, "conditions"):
+        if at(entry, "observedGeneration", generation) >= generation:
+            condition = Condition(
+                type=at(entry, "type", ""),
+                status=at(entry, "status", ""),
+                reason=at(entry, "reason", ""),
+                message=at(entry, "message", ""),
+            )
+            conditions.append(condition)
+    return tuple(conditions)

@@ -1,0 +1,52 @@
+"""Reads Ingresses, HTTPRoutes, Gateways and their classes, as far as the user may."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from controller.gateways.observe import GATEWAYS
+from controller.gateways.ownership import GROUP
+from lbctl.routes import parse
+from lbctl.routes.model import Ingress, Listed, Routing
+from metallb_py.kube.client import KubeClient
+from metallb_py.kube.errors import KubeError, NotFound
+from metallb_py.kube.objects import RawObject
+from metallb_py.kube.resources import INGRESS_CLASSES, INGRESSES, Resource
+
+T = TypeVar("T")
+HTTP_ROUTES: Final = Resource(GROUP, "v1", "httproutes", "HTTPRoute", RawObject)
+GATEWAY_CLASSES: Final = Resource(GROUP, "v1", "gatewayclasses", "GatewayClass", RawObject, namespaced=False)
+
+
+async def listed(
+    client: KubeClient, resource: Resource[RawObject], reduce: Callable[[RawObject], T], namespace: str
+) -> Listed[T]:
+    """Return all objects of a kind, or else those in one namespace. A kind without a CRD has none."""
+    for where in (None, namespace):
+        try:
+            listing = await client.list_all(resource, namespace=where)
+        except NotFound:
+            return Listed(complete=True)
+        except KubeError:
+            continue
+        return Listed(tuple(map(reduce, listing.items)), complete=where is None)
+    return Listed()
+
+
+async def ingresses(client: KubeClient, namespace: str) -> Listed[Ingress]:
+    """Return all Ingresses, or else those in one namespace."""
+    return await listed(client, INGRESSES, parse.ingress, namespace)
+
+
+async def routing(client: KubeClient, namespace: str) -> Routing:
+    """Return all objects that route requests, or else those in one namespace."""
+    lists = await asyncio.gather(
+        ingresses(client, namespace),
+        listed(client, INGRESS_CLASSES, parse.controller_class, namespace),
+        listed(client, HTTP_ROUTES, parse.http_route, namespace),
+        listed(client, GATEWAYS, parse.gateway, namespace),
+        listed(client, GATEWAY_CLASSES, parse.controller_class, namespace),
+    )
+    return Routing(*lists)
