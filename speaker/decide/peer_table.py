@@ -349,10 +349,6 @@ class PeerTable:
         """Return when each DEAD speaker was declared so."""
         return {node: row.gone_at for node, row in self._rows.items() if row.speaker is SpeakerState.DEAD}
 
-    def misses_members(self) -> bool:
-        """Return whether a speaker is SUSPECTED or DEAD."""
-        return any(row.speaker in {SpeakerState.SUSPECTED, SpeakerState.DEAD} for row in self._rows.values())
-
     def out_of_touch(self) -> list[NodeName]:
         """Return the speakers that were declared dead and have not reported back, the oldest loss first."""
         nodes = [node for node, row in self._rows.items() if row.out_of_touch_at < math.inf]

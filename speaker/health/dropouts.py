@@ -44,7 +44,7 @@ class Dropouts:
         states = [self._peers[node].speaker for node in self._missed_at]
         dead_count = states.count(SpeakerState.DEAD)
         member_count = len(self._peers.names)
-        reached_count = 1 if hears_nobody else member_count - states.count(SpeakerState.SUSPECTED)
+        reached_count = 1 if hears_nobody else member_count  # A mere suspicion may come from a slow link.
         is_in_minority = 2 * reached_count < member_count + dead_count
 
         if router_is_silent:
