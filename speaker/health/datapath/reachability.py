@@ -30,6 +30,8 @@ SILENT_ROUNDS_UNPROVEN: Final = 15
 
 It is higher because the ports of a rebooted switch return one by one.
 """
+_REQUESTS_PER_ROUND: Final = 5
+"""Switches limit the rate of ARP. The silent node gets all that no witness needs, so that loss does not look like silence."""
 
 
 class Reachability:
@@ -75,8 +77,8 @@ class Reachability:
 
         witness_ips = [group.peers[witness] for witness in self._choose_witnesses(group)]
         self._probed_ips = [node_ip, *witness_ips]
-        # Ask the node three times, so that a lost packet does not count as silence.
-        targets = [node_ip, *witness_ips, node_ip, node_ip]
+        repeats = [node_ip] * (_REQUESTS_PER_ROUND - len(self._probed_ips))
+        targets = self._probed_ips + repeats
         return [Resolve(group, target) for target in targets]
 
     def _choose_witnesses(self, group: ProbeGroup) -> list[NodeName]:

@@ -119,6 +119,13 @@ def test_only_the_node_that_stops_forwarding_is_found(names, service, rounds):
     assert network.run(30) == set()
 
 
+def test_packet_loss_between_two_nodes_does_not_make_one_unreachable():
+    chance = random.Random(0)
+    network = Network("a b", a_service(ready_on="")).warmed_up()
+    seen = network.run(2000, passes=lambda _, other: other == "client" or chance.random() < 0.5)
+    assert seen == set()
+
+
 def test_a_node_that_never_forwarded_gets_more_time():
     network = Network()
     assert network.run(12, lambda via, _: via != "b") == set()
