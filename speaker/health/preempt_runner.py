@@ -71,7 +71,8 @@ class PreemptRunner:
         if self._dropouts.is_away:
             self._delay.on_dropout(now)
         others_stayed = any(has_stayed(other.preempt_delay) for other in self._exchange.others())
-        self._delay.update(now, is_ready=self._is_ready(), others_stayed=others_stayed)
+        is_ready = self._delay.state is not PreemptState.BOOTING or self._is_ready()
+        self._delay.update(now, is_ready=is_ready, others_stayed=others_stayed)
         self._follow_routers(now)
         self._publish()
         self._timer.set(now + _AWAY_POLL_S if self._dropouts.is_away else self._delay.wake_at)
