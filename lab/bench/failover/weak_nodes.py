@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeVar
 from lab.bench.support import arguments
 from lab.bench.support.host_load import HostLoad
 from lab.bench.support.labs import fresh_lab
-from lab.bench.support.products import COMPARED, install_in_lab, require
+from lab.bench.support.products import COMPARED, COMPONENTS, install_in_lab, require
 from lab.bench.support.table import by_column
 from lab.bench.support.testbed import CLEAN_S, has_recovered, shows_backoff
 from lab.clients.kubectl import CommandError
@@ -36,6 +36,7 @@ from lab.harness.traffic import Target
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.paths import LabError, Paths
 from lab.waiting import WaitTimeoutError, wait_for
+from speaker.decide.promises import PREEMPT_DELAY_S
 
 T = TypeVar("T")
 
@@ -133,6 +134,11 @@ async def _install(where: Paths, product: str) -> None:
     async with Stage.opened(where) as stage:
         stage.set_gateway(present=True)
         await install_in_lab(stage, product)
+        if product in COMPONENTS:  # The lab's speakers have no preempt delay, unlike an installation's.
+            stage.user.run(
+                "set", "env", "daemonset/speaker", "--namespace", SYSTEM, f"METALLB_PREEMPT_DELAY={PREEMPT_DELAY_S:g}"
+            )
+            await asyncio.to_thread(events.replace_all_speakers, stage)
         for policy, ip in _ips(stage).items():
             await stage.create_service(policy.lower(), loadBalancerIP=ip, externalTrafficPolicy=policy)
             await stage.address_of(policy.lower())
