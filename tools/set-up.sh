@@ -20,7 +20,7 @@ if [ "$*" = image ]; then
     for_image=yes
     set --
     if [ "$system" != Linux ] || ! command -v apt-get >/dev/null 2>&1; then
-        cannot 'this build needs Debian or Ubuntu; elsewhere, build the Containerfile with Docker or Podman, as docs/how-to/install.md shows'
+        cannot 'this build needs Debian or Ubuntu; elsewhere, build the Containerfile with Docker or Podman, as docs/how-to/helm.md shows'
     fi
 fi
 
@@ -35,7 +35,7 @@ find_python() {
 }
 how_to_get_python() {
     if [ -n "$for_image" ]; then
-        echo 'build the Containerfile with Docker or Podman instead, as docs/how-to/install.md shows'
+        echo 'build the Containerfile with Docker or Podman instead, as docs/how-to/helm.md shows'
         return
     elif [ "$system" = Darwin ]; then
         printf 'run "brew install python@3.13"'

@@ -1,4 +1,5 @@
-# Traefik for the Ingresses of class nginx: see docs/how-to/leave-ingress-nginx.md. KEPT_IP is the external IP that it takes over.
+# Traefik on every node: see docs/how-to/traefik.md.
+# The flags with "ingressnginx" also serve the class nginx at KEPT_IP: see docs/how-to/leave-ingress-nginx.md.
 apiVersion: v1
 kind: Namespace
 metadata: {name: traefik}
@@ -11,7 +12,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: traefik-for-nginx}
 rules:
-- {apiGroups: [""], resources: [configmaps, namespaces, secrets, services], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [configmaps, namespaces, nodes, secrets, services], verbs: [get, list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [update]}
@@ -23,7 +24,12 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: traefik-
 subjects:
 - {kind: ServiceAccount, name: traefik, namespace: traefik}
 ---
-# On the same nodes as the bundled ingress-nginx, so that the IP stays on its node.
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata: {name: traefik}
+spec: {controller: traefik.io/ingress-controller}
+---
+# On the same nodes as the bundled ingress-nginx, so that a transferred IP stays on its node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: traefik, namespace: traefik}
@@ -41,11 +47,14 @@ spec:
       - name: traefik
         image: traefik:v3.7.1
         args:
+        - --providers.kubernetesingress.ingressclass=traefik
+        - --providers.kubernetesingress.ingressendpoint.publishedservice=traefik/traefik
         - --providers.kubernetesingressnginx.publishstatusaddress=KEPT_IP
         - --providers.kubernetesingressnginx.httpentrypoint=http
         - --providers.kubernetesingressnginx.httpsentrypoint=https
         - --entrypoints.http.address=:8000
         - --entrypoints.https.address=:8443
+        - --entrypoints.https.http.tls=true
         # A terminating Pod accepts connections for 10 s, and then drains for up to 240 s.
         - --entrypoints.http.transport.lifecycle.requestacceptgracetimeout=10s
         - --entrypoints.https.transport.lifecycle.requestacceptgracetimeout=10s

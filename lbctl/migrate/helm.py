@@ -18,7 +18,7 @@ from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
 
 CHART: Final = f"charts/{OUR_CHART}"
-INSTALL_GUIDE: Final = "docs/how-to/install.md"
+INSTALL_GUIDE: Final = "docs/how-to/helm.md"
 CONFIRM: Final = "migration.confirm"
 CONFIRMED_STEPS: Final = ("frr-configuration", "bgp-outage", "pruning")
 """The prerequisites that this value accepts, as it does in the chart."""

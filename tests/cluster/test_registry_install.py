@@ -17,6 +17,7 @@ from lab.waiting import wait_for
 from lbctl.facts.api import parse_daemon
 from tests.cluster import registry
 from tests.cluster.registry import REGISTRY, Workstation
+from tests.support.manual.examples import code_block
 from tests.support.marks import long
 from tools.release.product import ROOT, product
 from tools.release.wheels import host_architecture
@@ -27,7 +28,7 @@ pytestmark = [
     pytest.mark.timeout(1800),
 ]
 README = (ROOT / "README.md").read_text()
-INSTALL_PAGE = (ROOT / "docs/how-to/install.md").read_text()
+HELM_PAGE = (ROOT / "docs/how-to/helm.md").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -66,8 +67,8 @@ def test_the_published_chart_names_the_published_image(user: Workstation) -> Non
 
 @long
 def test_the_published_chart_installs_the_published_image(empty_cluster: Cluster, user: Workstation) -> None:
-    (install,) = re.findall(r"(?m)^    helm .* oci://.*", INSTALL_PAGE)
-    (pool,) = re.findall(r"```yaml\n(apiVersion: metallb.io/.*?)```", INSTALL_PAGE, re.DOTALL)
+    (install,) = re.findall(r"(?m)^    helm .* oci://.*", HELM_PAGE.replace("\\\n", ""))
+    pool = code_block("how-to/addresses.md", "yaml", "kind: L2Advertisement")
     user.shell(f"ARCHITECTURES={host_architecture()} tools/publish.sh {REGISTRY}/Owner 0123456")
     user.shell(f"""
         REGISTRY={REGISTRY}/owner

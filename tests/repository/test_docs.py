@@ -1,6 +1,7 @@
 """Checks the documentation: links resolve, and YAML examples are valid."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -25,12 +26,16 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading).replace(" ", "-") for heading in plain}
 
 
+def leads_somewhere(file: Path, anchor: str) -> bool:
+    return file.exists() and (not anchor or anchor in anchors(file))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_to_files_of_the_repository_and_to_their_headings(page: Path) -> None:
     broken = []
     for target, anchor in LINK.findall(page.read_text()):
         file = page.parent / target if target else page
-        if not target.startswith("http") and not (file.exists() and (not anchor or anchor in anchors(file))):
+        if not target.startswith("http") and not leads_somewhere(file, anchor):
             broken.append(f"{target}#{anchor}")
     assert broken == []
 
@@ -45,3 +50,14 @@ def test_objects_in_pages_are_valid(page: Path, tmp_path: Path, capsys: pytest.C
         assert list(yaml.safe_load_all(text)), text
     if files := [str(one) for one in tmp_path.iterdir() if one.read_text()]:
         assert lbctl(["check", *files]) == 0, capsys.readouterr().out
+
+
+def test_pages_and_headings_that_programs_and_the_chart_name_exist() -> None:
+    search = ["git", "grep", "-hoE", r"docs/[a-zA-Z0-9/_-]+\.md(#[a-z0-9-]+)?", "--", ".", ":!*.md"]
+    links = subprocess.run(search, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
+    broken = []
+    for link in sorted(set(links)):
+        path, _, anchor = link.partition("#")
+        if not leads_somewhere(ROOT / path, anchor):
+            broken.append(link)
+    assert broken == []

@@ -56,7 +56,7 @@ def rehearse(cluster: Cluster, release: Release, users_values: Document, reposit
         if "unknown flag" in message or "invalid argument" in message:
             raise DeployError(f"this Helm is too old: {message}", "Install Helm 3.14 or newer.", command)
         if "invalid ownership metadata" in message:
-            remedy = "Delete that object if it is a leftover, or let Helm adopt it: docs/how-to/install.md#the-helm-chart."
+            remedy = "Delete that object if it is a leftover, or let Helm adopt it: docs/how-to/helm.md#the-helm-chart."
         raise DeployError(f"Helm rejects the release: {message}", remedy, command)
     rendered = json.loads(result.stdout)
     pods = {}

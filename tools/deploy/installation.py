@@ -123,18 +123,18 @@ def owner(workloads: Sequence[Document]) -> Release:
             if FLUX_LABEL in metadata.get("labels", {}):
                 raise DeployError(
                     f"Flux manages {where}, and would undo an upgrade",
-                    "Publish the image and change the HelmRelease: docs/how-to/install.md#publish-the-image-and-the-chart.",
+                    "Publish the image and change the HelmRelease: docs/how-to/helm.md#publish-the-image-and-the-chart.",
                 )
             name = metadata.get("annotations", {}).get("meta.helm.sh/release-name")
             if not name:
                 raise DeployError(
                     f"metallb-py is installed without a Helm release: {where}",
-                    "Upgrade it as you installed it, or let Helm adopt it first: docs/how-to/install.md#the-helm-chart.",
+                    "Upgrade it as you installed it, or let Helm adopt it first: docs/how-to/helm.md#the-helm-chart.",
                 )
             owners.add((name, metadata["namespace"]))
     if len(owners) > 1:
         releases = ", ".join(f"{namespace}/{name}" for name, namespace in sorted(owners))
-        raise DeployError(f"there are several releases: {releases}", "Upgrade each with Helm: docs/how-to/install.md#by-hand.")
+        raise DeployError(f"there are several releases: {releases}", "Upgrade each with Helm: docs/how-to/helm.md.")
     if not owners:
         return Release()
     name, namespace = owners.pop()

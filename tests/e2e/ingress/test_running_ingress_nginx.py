@@ -1,14 +1,13 @@
-"""The page about running ingress-nginx, from the install page's pool to TCP and UDP ports."""
+"""The page about running ingress-nginx, from the manual's pool to TCP and UDP ports."""
 
 from __future__ import annotations
-
-import re
 
 import pytest
 
 from lab.waiting import wait_for
 from tests.e2e.ingress.shop import Shop, section
 from tests.e2e.workloads import ask_udp, curl
+from tests.support.manual.examples import code_block
 from tests.support.manual.pages import ROOT, unchecked
 from tests.support.marks import long
 
@@ -18,7 +17,7 @@ IP = "192.168.20.20"
 @long
 @pytest.mark.needs("root", "nft", "nginx", "/usr/lib/nginx/modules/ngx_stream_module.so", "curl")
 def test_the_documented_host_and_ports_answer_after_the_bundle_is_applied_again(shop: Shop) -> None:
-    (pool,) = re.findall(r"```yaml\n(apiVersion: metallb.io/.*?)```", (ROOT / "docs/how-to/install.md").read_text(), re.DOTALL)
+    pool = code_block("how-to/addresses.md", "yaml", "kind: L2Advertisement")
     (shop.home / "pool.yaml").write_text(pool)
     (shop.home / "manifests").symlink_to(ROOT / "manifests")
     todo = unchecked(

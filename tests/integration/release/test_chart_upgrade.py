@@ -172,7 +172,7 @@ async def test_the_notes_name_what_an_upgrade_turns_off_and_fluxs_values_keep_th
         assert turned_off("--reuse-values", "--dry-run=server", "--set=speaker.enabled=false") == {"the speaker"}
         run(helm(), "rollback", "lb", "1")
 
-        *_, release = yaml.safe_load_all(code_block("how-to/install.md", "yaml", "kind: HelmRelease"))
+        *_, release = yaml.safe_load_all(code_block("how-to/gitops.md", "yaml", "kind: HelmRelease"))
         for action in ("install", "upgrade"):
             assert release["spec"][action] == {"disableWait": True, "strategy": {"name": "RetryOnFailure"}}
         run(helm(), "upgrade", "lb", CHART, "--values=-", text=json.dumps(release["spec"]["values"]))
