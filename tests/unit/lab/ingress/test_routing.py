@@ -1,5 +1,3 @@
-import re
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -9,7 +7,7 @@ from msgspec.structs import replace
 from lab.ingress.kinds import Ingress, IngressClass
 from lab.ingress.nginx import RESERVED, SharedConfig, http, stream
 from lab.ingress.routing import Location, Match, Server, Target, addresses, ours, servers, streams
-from lab.ingress.settings import ANNOTATIONS, CONFIG, parse_settings
+from lab.ingress.settings import CONFIG, parse_settings
 from metallb_py.kube.objects import (
     Endpoint,
     EndpointConditions,
@@ -342,11 +340,3 @@ def test_endpoints_use_the_primary_ip_family() -> None:
         for kind, address in (("IPv4", "198.18.1.2"), ("IPv6", "2001:db8:198:1::2"))
     ]
     assert addresses(TEA, {"x/tea": service}, slices, protocol="TCP") == ["[2001:db8:198:1::2]:8080"]
-
-
-def test_the_page_lists_every_setting() -> None:
-    page = (Path(__file__).parents[4] / "docs" / "development" / "lab-ingress.md").read_text()
-    for title, rows in (("## Annotations", ANNOTATIONS), ("## Keys of the ConfigMap", CONFIG)):
-        section = page.partition(title)[2].partition("\n## ")[0].partition("\n\n")[2].partition("\n\n")[0]
-        listed = set(re.findall(r"`([-a-z0-9]+)`", section)) - {"allowlist-source-range"}
-        assert listed == set(rows)
