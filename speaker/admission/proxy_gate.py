@@ -2,6 +2,7 @@
 
 A speaker sees a new endpoint before kube-proxy has programmed it. kube-proxy then counts it on the Service's healthCheckNodePort.
 After a change to `Cluster`, a node without an endpoint drops the traffic until kube-proxy has followed, which closes that port.
+After a change to `Local`, a node that already had an endpoint need not wait: kube-proxy's old and new rules both reach it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import sharing
 from speaker.decide.promises import READY_WAIT_S
 from speaker.decide.sharing import Group
-from speaker.decide.world import Service, World
+from speaker.decide.world import Service, TrafficPolicy, World
 from speaker.health import proxy_client
 from speaker.health.kube_proxy import Result
 
@@ -67,6 +68,8 @@ class ProxyGate:
         self._to_ask: dict[tuple[ServiceKey, IPAddress], Service] = {}
         self._presumed: set[ServiceKey] = set()
         """The Services that count as served only because the node seemed to have no kube-proxy."""
+        self._served_as_cluster: set[ServiceKey] = set()
+        """The Services that have had an endpoint here ever since their policy was Cluster."""
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
         self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
@@ -78,6 +81,8 @@ class ProxyGate:
     def deadline(self, service: Service, ip: IPAddress) -> float:
         """Return until when to wait for kube-proxy; 0 if it serves the Service."""
         if not service.proxy_port or self._me in service.terminating_nodes:  # Such endpoints serve, but are never counted.
+            return 0.0
+        if service.health_port and service.key in self._served_as_cluster:
             return 0.0
         return self._deadlines.get(service.key, {}).get(ip, self._now() + READY_WAIT_S)
 
@@ -152,6 +157,10 @@ class ProxyGate:
             self._waits.clear()
         if service is None or not self._concerns(service) or self._me in service.terminating_nodes:
             self._forget(key)
+        if service is None or self._me not in service.ready_nodes or self._me in service.terminating_nodes:
+            self._served_as_cluster.discard(key)
+        elif service.policy is TrafficPolicy.CLUSTER:
+            self._served_as_cluster.add(key)
 
     def _forget(self, key: ServiceKey) -> None:
         self._presumed.discard(key)

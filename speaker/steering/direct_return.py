@@ -30,7 +30,7 @@ from speaker.decide.backlog import batch_size
 from speaker.decide.plan import NAMED_MAX, Plan, decide
 from speaker.decide.reason import Reason
 from speaker.decide.shares import NO_RETURN_ROUTE, Shares
-from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.decide.world import Service, World
 from speaker.steering.bgp import shares as bgp_shares
 
 NOT_SELECTED: Final = "no L2Advertisement selects the Service; with BGP alone, give it a pool that has no L2Advertisement"
@@ -122,8 +122,6 @@ class DirectReturn:
         self._gauge = gauge
         self._world = World(NodeName(""))
         self._by_service: dict[ServiceKey, _ServiceShares] = {}
-        self._served_as_cluster: set[ServiceKey] = set()
-        """The Services whose Pod here predates a change to the policy Local. kube-proxy's old and new rules both reach it."""
         self._by_ip: dict[IPAddress, _IpShares] = {}
         self._touched_ips: dict[IPAddress, None] = {}
 
@@ -161,10 +159,6 @@ class DirectReturn:
         for ip in before.by_ip:
             del self._by_ip[ip].by_service[key]
             self._by_ip[ip].waiting.discard(key)
-        if service is None or self._world.me not in service.weights:
-            self._served_as_cluster.discard(key)
-        elif after.by_ip and service.policy is TrafficPolicy.CLUSTER:
-            self._served_as_cluster.add(key)
         waits = service is not None and bool(after.by_ip) and self._waits_for_proxy(service)
         for ip, shares in after.by_ip.items():
             of_ip = self._by_ip.setdefault(ip, _IpShares())
@@ -245,8 +239,7 @@ class DirectReturn:
 
     def _waits_for_proxy(self, service: Service) -> bool:
         """Return whether kube-proxy has yet to serve a new Pod on this node, or to follow a change to the policy Cluster."""
-        has_new_pod = self._world.me in service.weights and service.key not in self._served_as_cluster
-        may_lag = has_new_pod or bool(service.former_health_port)
+        may_lag = self._world.me in service.weights or bool(service.former_health_port)
         return may_lag and not self._is_ready(service)
 
     def _report(self, key: ServiceKey, before: _ServiceShares, after: _ServiceShares) -> None:
