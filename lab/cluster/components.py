@@ -19,6 +19,7 @@ from lab.cluster.host import Host
 from lab.network.netns import POD_BRIDGE
 from lab.network.topology import (
     API_PORT,
+    IMITATED_MODES,
     NFTABLES,
     POD_NETWORK,
     POD_NETWORK6,
@@ -96,7 +97,7 @@ def configure(
     gates = ["--feature-gates=NFTablesProxyMode=true"] if minor < 31 else []
     for node in topology.nodes:
         host = hosts[node.name]
-        add_client(host, [*_PROXY, *gates, f"--proxy-mode={proxy_mode if containers else NFTABLES}"])
+        add_client(host, [*_PROXY, *gates, f"--proxy-mode={NFTABLES if proxy_mode in IMITATED_MODES else proxy_mode}"])
         if not containers:
             continue
         configure_containerd(host, node)

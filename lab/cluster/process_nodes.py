@@ -14,7 +14,7 @@ from lab.cluster import binaries, ipvs_addresses
 from lab.cluster.host import Host
 from lab.network import netns
 from lab.network.namespaces import can_connect
-from lab.network.topology import CONTROL_PLANE, KUBERNETES_SERVICE, NFTABLES, Topology
+from lab.network.topology import CONTROL_PLANE, IMITATED_MODES, KUBERNETES_SERVICE, Topology
 from lab.paths import Paths
 from lab.pods.cache import Cache
 from lab.pods.kinds import SERVICE_ACCOUNTS
@@ -86,7 +86,7 @@ class ProcessNodes:
             "heartbeats": lambda: self._reports.run(self._cache.nodes, lambda: self._powered() - silent()),
             **{f"kubelet {name}": node.kubelet.run for name, node in self.by_name.items()},
         }
-        if proxy_mode != NFTABLES:
+        if proxy_mode in IMITATED_MODES:
             parts["service addresses"] = lambda: ipvs_addresses.keep_bound(self._topology, self._cache, proxy_mode)
         async with asyncio.TaskGroup() as group:
             tasks = [supervise(group, name, part) for name, part in parts.items()]

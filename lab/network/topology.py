@@ -54,9 +54,11 @@ FIRST_POOL_OFFSET: Final = 20
 
 
 NFTABLES: Final = "nftables"
+IPTABLES: Final = "iptables"
 IPVS: Final = "ipvs"
 IPVS_STRICT_ARP: Final = "ipvs-strict-arp"
-PROXY_MODES: Final = (NFTABLES, IPVS, IPVS_STRICT_ARP)
+IMITATED_MODES: Final = (IPVS, IPVS_STRICT_ARP)
+PROXY_MODES: Final = (NFTABLES, IPTABLES, *IMITATED_MODES)
 """The kube-proxy modes; see lab.cluster.ipvs_addresses."""
 HOST_TAP: Final = "far-"
 """Name prefix of the host-side tap of a delayed link; frames there have not crossed the switch yet."""

@@ -76,11 +76,11 @@ def a_lab(name: str) -> Lab:
 
 
 @contextmanager
-def running_lab(name: str, nodes: int = 3) -> Iterator[Lab]:
+def running_lab(name: str, nodes: int = 3, proxy_mode: str = "nftables") -> Iterator[Lab]:
     """Yield a new lab."""
     made = a_lab(name)
     made.command("down")
-    made.command("up", f"--nodes={nodes}")
+    made.command("up", f"--nodes={nodes}", f"--proxy-mode={proxy_mode}")
     try:
         yield made
     finally:
