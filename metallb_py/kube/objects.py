@@ -168,6 +168,10 @@ class EndpointConditions(ApiStruct, frozen=True, kw_only=True):
     terminating: bool | None = None
 
 
+class EndpointHints(ApiStruct, frozen=True, kw_only=True):
+    """The topology hints of `trafficDistribution` or topology aware routing. Only their presence is read."""
+
+
 class Endpoint(ApiStruct, frozen=True, kw_only=True):
     """One backend of a Service."""
 
@@ -175,6 +179,7 @@ class Endpoint(ApiStruct, frozen=True, kw_only=True):
     conditions: EndpointConditions = EndpointConditions()
     node_name: str | None = None
     target_ref: ObjectReference | None = None
+    hints: EndpointHints | None = None
 
     @property
     def is_ready(self) -> bool:

@@ -24,6 +24,8 @@ class SteeringStatus(Struct, kw_only=True):
     """Why it steers on a link that no probe has tested; None if the speaker is too old to test."""
     presumed: str = ""
     """Why it is not known that packets reach its rules."""
+    cluster_ip_problem: str | None = None
+    """Why kube-proxy's settings rule out redirects of cluster IPs; None if the speaker is too old to redirect them."""
     avoided: Mapping[str, str]
     """The reason for each node whose endpoints are avoided."""
     steered: Sequence[str]

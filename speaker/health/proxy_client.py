@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -19,6 +20,8 @@ HEALTHZ_PORT: Final = 10256
 METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 _METRICS_PATH: Final = "/metrics"
+_MASQUERADE_ALL: Final = re.compile(rb'"[Mm]asqueradeAll": *(true|false)')
+"""Matches the setting in any section, because its place depends on kube-proxy's version and mode."""
 
 HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
 """Requests a path from a host and port on this node."""
@@ -70,6 +73,14 @@ class ProxyClient:
         if isinstance(response, Result):
             return FirstSync.UNKNOWN
         return kube_proxy.parse_metrics(response.body, health)
+
+    async def get_masquerade_all(self) -> bool | None:
+        """Return the proxy's masqueradeAll setting; None if it does not tell."""
+        response = await self._get_locally(METRICS_PORT, "/configz")
+        if isinstance(response, Result):
+            return None
+        values = _MASQUERADE_ALL.findall(response.body)
+        return b"true" in values if values else None
 
     async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
         """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""

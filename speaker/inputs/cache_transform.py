@@ -95,11 +95,12 @@ def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
 
 
 def endpoint_slice_with_addresses(view: EndpointSlice) -> EndpointSlice:
-    """Like endpoint_slice(), with the addresses and the Pods' names that traffic steering needs."""
+    """Like endpoint_slice(), with the addresses, the Pods' names and the hints that traffic steering needs."""
     endpoints = []
     for endpoint in view.endpoints or ():
         reduced = _endpoint(endpoint.node_name, endpoint.conditions)
-        endpoints.append(replace(reduced, addresses=endpoint.addresses[:1], target_ref=_pod(endpoint.target_ref)))
+        pod = _pod(endpoint.target_ref)
+        endpoints.append(replace(reduced, addresses=endpoint.addresses[:1], target_ref=pod, hints=endpoint.hints))
     return replace(endpoint_slice(view), endpoints=tuple(endpoints))
 
 

@@ -47,6 +47,8 @@ def service_fingerprint(view: objects.Service) -> object:
         spec.type,
         spec.load_balancer_class,
         spec.external_traffic_policy,
+        spec.internal_traffic_policy,
+        spec.publish_not_ready_addresses,
         spec.health_check_node_port,
         spec.session_affinity,
         spec.ports,

@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
-from config.model import IPAddress, NodeName, ServiceKey
+from config.model import IPAddress, NodeName
 from config.text import join_limited
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
 from metallb_py.status.steering import RedirectsStatus, SteeringStatus
 from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
-from speaker.steering.avoidance.endpoints import PodRedirects, Redirects
+from speaker.steering.avoidance.endpoints import ClusterIpRedirects, PodRedirects, Redirects
 from speaker.steering.avoidance.reboots import Stage
 
 SERVICES_SHOWN: Final = 3
@@ -37,6 +37,8 @@ class Reporter:
         """Why this node steers on a link that no probe has tested; empty if it does not."""
         self.presumed = ""
         """Why it is not known that packets reach this node's rules; empty if it is."""
+        self.cluster_ip_problem: str | None = None
+        """Why kube-proxy's settings rule out redirects of cluster IPs; empty if they do not."""
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
@@ -82,13 +84,16 @@ class Reporter:
             for key in sorted(redirects.over_limit.keys() - self._redirects.over_limit.keys()):
                 note = f"New connections may reach a failed node until Kubernetes notices: {redirects.skipped[key]}"
                 self._recorder.emit(redirects.over_limit[key], "Warning", "EndpointsNotAvoided", note)
-        self._report_cluster_ips(redirects.cluster_ips.services)
+        self._report_cluster_ips(redirects.cluster_ips)
         self._avoided = avoided
         self._redirects = redirects
         self._metrics.services.labels("steered").set(len(redirects.steered))
         self._metrics.services.labels("skipped").set(len(redirects.skipped))
 
-    def _report_cluster_ips(self, services: set[ServiceKey]) -> None:
+    def _report_cluster_ips(self, redirects: ClusterIpRedirects) -> None:
+        if redirects.problem and not self._redirects.cluster_ips.problem:
+            self._log.warning("cluster_ips_not_redirected", reason=redirects.problem)
+        services = redirects.services
         before = self._redirects.cluster_ips.services
         if services and not before:
             self._log.warning("cluster_ips_redirected", services=join_limited(sorted(services), SERVICES_SHOWN))
@@ -148,6 +153,7 @@ class Reporter:
             problem=self._problem,
             untested=self.untested,
             presumed=self.presumed,
+            cluster_ip_problem=self.cluster_ip_problem,
             avoided=dict(self._avoided.items()),
             steered=sorted(self._redirects.steered),
             skipped=dict(self._redirects.skipped.items()),

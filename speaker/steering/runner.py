@@ -40,6 +40,7 @@ from speaker.steering.loading.loader import TICK_S, Watched
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import OpenPort
 from speaker.steering.reporter import Reporter
+from speaker.steering.source_nat import SourceNatCheck
 
 REPORTERS: Final = 3
 """How many speakers write an Event about an avoided node."""
@@ -54,7 +55,7 @@ IPS_PER_BATCH: Final = 100
 class Steering:
     """Coordinates connection forwarding and endpoint avoidance.
 
-    Keep the tasks of `kernel`, `cleaner` and `probes` running.
+    Keep the tasks of `kernel`, `cleaner`, `source_nat` and `probes` running.
 
     Args:
         observer: Has the current snapshot of the cluster.
@@ -68,6 +69,7 @@ class Steering:
         proxy: The client for kube-proxy's health check.
         open_port: Opens the sockets of steering probes.
         pods: The redirects of connections to Pod IPs; None if those are off.
+        expects_marks: Returns whether fast failover is able to set the silent hosts' Pods not ready.
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class Steering:
         proxy: ProxyClient,
         open_port: OpenPort,
         pods: PodTable | None,
+        expects_marks: Callable[[], bool],
     ) -> None:
         self._on_release: Callable[[], None] = lambda: None
         self._handing_over: Container[IPAddress] = ()
@@ -98,7 +101,8 @@ class Steering:
         self._avoider_timer = Timer(self._step_avoider)
         self._batches_since_step = 0
         self._forwarder = Forwarder(observer.world, plan, self._peers)
-        self._avoider = Avoider(observer, pods)
+        self.source_nat = SourceNatCheck(proxy, self._step_soon)
+        self._avoider = Avoider(observer, pods, expects_marks, lambda: self.source_nat.objection)
         self.kernel = SteeringKernel(self._on_result, self._step_unless_deferred, host, proxy, self._uplinks)
         self.cleaner = FlowCleaner(observer, self._peers, self.kernel, host.conntrack, self._step_unless_deferred)
         self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
@@ -404,6 +408,7 @@ class Steering:
             )
         self._reporter.untested = probed.untested
         self._reporter.presumed = kernel.presumption
+        self._reporter.cluster_ip_problem = self.source_nat.objection
         reports = bool(self._avoider.avoided) and world.me in heapq.nsmallest(REPORTERS, (world.me, *self._peers.members))
         self._reporter.avoided_nodes(self._avoider.avoided, kernel.redirects_loaded, with_event=reports)
         self._reporter.redirected_connections(self._avoider.avoided, kernel.redirects_loaded.pods)

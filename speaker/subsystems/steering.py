@@ -48,6 +48,7 @@ class SteeringSubsystem:
             proxy=context.edges.kube_proxy,
             open_port=context.edges.steering_probes,
             pods=pods,
+            expects_marks=membership.expects_marks,
         )
         kernel = self.steering.kernel
         self._tasks = {
@@ -57,6 +58,7 @@ class SteeringSubsystem:
             "steering-stale-flows": self.steering.cleaner.job.run,
             "steering-pods": kernel.finding_pods.run,
             "steering-probes": self.steering.probes.run,
+            "steering-source-nat": self.steering.source_nat.run,
         }
         if pods is not None:
             reader = optional.WorkloadReader(context.client, api.observer, pods.workloads, self.steering.pod_read)

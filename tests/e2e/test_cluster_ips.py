@@ -16,8 +16,9 @@ from lab.harness import events, workloads
 from lab.harness.server import PORT
 from lab.harness.site import Site, apply_manifests
 from lab.network.setns import inside
-from lab.network.topology import CONTROL_PLANE
+from lab.network.topology import CONTROL_PLANE, IPTABLES, NFTABLES
 from lab.waiting import TIMEOUT_S, wait_for
+from speaker.steering.source_nat import MASQUERADES_ALL
 from tests.support.labs import running_lab
 from tests.support.marks import long
 
@@ -32,10 +33,10 @@ SAMPLES = 60
 """The chance that so many connections miss one of three Pods is below one in a billion."""
 
 
-@pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+@pytest.fixture(scope="module", params=[IPTABLES, NFTABLES])
+def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     """Each node has a Pod that answers with its node's name and the client's IP. No Service is a LoadBalancer."""
-    with running_lab("cluster-ips") as lab:
+    with running_lab("cluster-ips", proxy_mode=request.param) as lab:
         apply_manifests(lab.handle, "recommended")
         made = Site(lab.paths)
         daemon_set = workloads.workload("DaemonSet", workloads.container("echo"))
@@ -101,6 +102,24 @@ def without_controller_manager(site: Site) -> Iterator[None]:
         manager.resume()
 
 
+@contextmanager
+def masquerade_all(site: Site) -> Iterator[None]:
+    proxy = Service(site.hosts[HERE], "kube-proxy")
+    script = proxy.host.disk / "services" / proxy.name
+    usual = script.read_text()
+    script.write_text(f"{usual.rstrip()} --masquerade-all\n")
+    proxy.restart()
+    try:
+        yield
+    finally:
+        script.write_text(usual)
+        proxy.restart()
+
+
+def has_redirects(site: Site) -> bool:
+    return "inet metallb-py" in site.execute(HERE, "nft", "list tables", check=True).stdout
+
+
 def local_dns_cache(site: Site, ip: str) -> socket.socket:
     """Take a cluster IP's queries on the node, as NodeLocal DNSCache does: with a local address that conntrack ignores."""
     site.ip(HERE, f"address add {ip} dev lo")
@@ -116,9 +135,7 @@ def test_new_connections_reach_the_live_pods_with_the_same_source_ip_and_a_local
     paths = product((pod, site.topology.netns(HERE)), cluster_ips(site, "echo"), (TCP, UDP))
     by_kube_proxy = {path: answers_of_all_pods(*path) for path in paths}
     cached_ip, _ = cluster_ips(site, "cached")
-    wait_for(
-        lambda: "inet metallb-py" not in site.execute(HERE, "nft", "list tables", check=True).stdout, "a node without rules"
-    )
+    wait_for(lambda: not has_redirects(site), "a node without rules")
 
     with local_dns_cache(site, cached_ip) as cache, without_controller_manager(site), events.isolate(site, [VICTIM]):
         for path, before in by_kube_proxy.items():
@@ -150,3 +167,12 @@ def test_open_connections_survive_an_outage(site: Site, outage_s: float) -> None
                 connection.send(b"?")
             time.sleep(outage_s)
         assert [connection.recv(99) for connection in connections] == greetings
+
+
+def test_nothing_is_redirected_if_kube_proxy_masquerades_all(site: Site) -> None:
+    def has_reported() -> bool:
+        return any(MASQUERADES_ALL in log.read_text() for log in site.paths.logs.glob("*speaker*"))
+
+    with masquerade_all(site), events.isolate(site, [VICTIM]):
+        wait_for(has_reported, "the speaker's warning")
+        assert not has_redirects(site)

@@ -16,8 +16,10 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from config.model import IPAddress, NodeName, ServiceKey
+from config.text import join_limited
 from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
+from speaker.decide.world import World
 from speaker.lost_pods import DNS_PORT
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.coverage import Coverage
@@ -34,6 +36,7 @@ SERVICES_PER_POD_MAX: Final = 100
 WORK_PER_STEP: Final = 1_000
 """The size of a batch, in endpoints. It is small, because the failover of external IPs runs between batches."""
 _WORK_PER_ITEM: Final = 5
+_SERVICES_SHOWN: Final = 3
 
 
 class _LostPod(NamedTuple):
@@ -75,7 +78,7 @@ class ClusterIpTable:
         """Queue these Services for recomputing, because they or their slices changed, or one of their Pods was fetched."""
         self._to_index |= dict.fromkeys(sorted(services))
 
-    def work(self) -> ClusterIpRedirects | None:
+    def work(self, world: World) -> ClusterIpRedirects | None:
         """Process one batch of queued changes. After the last batch, return all redirects if any has changed."""
         done = 0
         while done < WORK_PER_STEP:
@@ -84,7 +87,7 @@ class ClusterIpTable:
                 done += self._index(key)
             elif self._to_judge:
                 pod, _ = self._to_judge.popitem()
-                done += self._judge(pod)
+                done += self._judge(pod, world)
             elif self._to_redirect:
                 key, _ = self._to_redirect.popitem()
                 done += self._redirect(key)
@@ -110,7 +113,7 @@ class ClusterIpTable:
             self._to_redirect[key] = None
         return _endpoint_count(slices)
 
-    def _judge(self, pod: _LostPod) -> int:
+    def _judge(self, pod: _LostPod, world: World) -> int:
         """Record whether fast failover would set a Pod not ready, and return the cost: the number of endpoints examined."""
         services = self._services_of[pod]
         if not services:
@@ -119,7 +122,7 @@ class ClusterIpTable:
         if len(services) <= SERVICES_PER_POD_MAX:
             for key in services:
                 slices += self._caches.slices_of(key)
-        is_covered = self._coverage.covers(pod.name, pod.node, self.lost, slices)
+        is_covered = self._coverage.covers(pod.name, pod.node, self.lost, slices, world)
         was_covered = pod in self._covered
         if is_covered != was_covered:
             self._to_redirect |= dict.fromkeys(services)
@@ -142,12 +145,12 @@ class ClusterIpTable:
     def _entry_for(self, key: ServiceKey) -> _ServiceEntry | None:
         service = self._caches.cached_service(key)
         covered = self._covered.intersection(self._pods_of.get(key, ()))
-        if service is None or not covered or not _may_redirect(service):
-            return None
         slices = self._caches.slices_of(key)
+        if service is None or not covered or not _may_redirect(service, slices):
+            return None
         size = len(service.spec.ports or ()) * _endpoint_count(slices)
         if size > SERVICE_TARGETS_MAX:
-            return None
+            return _ServiceEntry(size, {}, {})
         addresses = map(ip_address, service.cluster_ips)
         redirects = endpoints.without(service, addresses, slices, lambda endpoint: _pod_of(key, endpoint) in covered)
         if not redirects.backends:
@@ -167,21 +170,28 @@ class ClusterIpTable:
 
         combined = ClusterIpRedirects()
         room = TARGETS_MAX
+        over_limit = []
         for key in sorted(self._entries, key=priority):
             entry = self._entries[key]
+            if entry.size > min(room, SERVICE_TARGETS_MAX):
+                over_limit.append(key)
+                continue
             room -= entry.size
-            if room < 0:
-                break
             combined.backends |= entry.backends
             combined.flows |= entry.dns_flows
             combined.services.add(key)
+        if over_limit:
+            limits = f"ports times endpoints exceed {SERVICE_TARGETS_MAX:,} for one Service, or {TARGETS_MAX:,} for all"
+            combined.problem = f"{limits}: {join_limited(over_limit, _SERVICES_SHOWN)}"
         return combined
 
 
-def _may_redirect(service: Service) -> bool:
+def _may_redirect(service: Service, slices: Sequence[EndpointSlice]) -> bool:
     """Return whether kube-proxy sends a cluster IP's connections to any Pod that is ready, and to no other."""
     spec = service.spec
     if spec.internal_traffic_policy == "Local" or spec.session_affinity == "ClientIP" or spec.publish_not_ready_addresses:
+        return False
+    if any(endpoint.hints is not None for endpoint in endpoints_in(slices)):
         return False
     return OTHER_PROXY_LABEL not in (service.metadata.labels or {})
 

@@ -43,14 +43,11 @@ class Coverage:
         unmarked = [without_marks(endpoint_slice, {node}) for endpoint_slice in slices]
         return PodSelection(node, unusable, services, world, self._lb_class).candidates(unmarked, self._scope)
 
-    def covers(self, pod: str, node: NodeName, lost: AbstractSet[NodeName], slices: Sequence[EndpointSlice]) -> bool:
-        """Return whether fast failover would set a Pod not ready, given the EndpointSlices of all its Services.
-
-        Fast failover also spares a Pod if an external IP could become unannounced. A redirect cannot cause that, so that rule
-        is ignored.
-        """
-        without_announcements = World(node)
-        for candidate in self.candidates(node, lost, slices, without_announcements):
+    def covers(
+        self, pod: str, node: NodeName, lost: AbstractSet[NodeName], slices: Sequence[EndpointSlice], world: World
+    ) -> bool:
+        """Return whether fast failover would set a Pod not ready, given the EndpointSlices of all its Services."""
+        for candidate in self.candidates(node, lost, slices, world):
             if candidate.name == pod and not candidate.objection:
                 services = sorted(map(ServiceKey, candidate.services))
                 return candidate.opted_in or self.workloads.is_stateless(services, pod)

@@ -52,6 +52,8 @@ class ClusterIpRedirects(msgspec.Struct):
     flows: dict[tuple[Frontend, IPAddress], NodeName] = {}
     """The DNS flows to avoided endpoints, each with its node. No other flow through a cluster IP is deleted."""
     services: set[ServiceKey] = set()
+    problem: str = ""
+    """Why some cluster IPs are left to kube-proxy although fast failover covers their Pods: a limit, or kube-proxy's settings."""
 
 
 class Redirects(msgspec.Struct):

@@ -66,9 +66,9 @@ def on_node(script: str) -> str:
 # The first sync.
 
 
-async def answers_of(proxy: ProxyClient) -> tuple[Result, FirstSync | None]:
+async def answers_of(proxy: ProxyClient) -> tuple[Result, FirstSync | None, bool | None]:
     health = await proxy.get_healthz()
-    return health, await proxy.get_first_sync(health)
+    return health, await proxy.get_first_sync(health), await proxy.get_masquerade_all()
 
 
 @pytest.fixture(scope="module")

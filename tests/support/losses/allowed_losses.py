@@ -127,6 +127,8 @@ class Cell:
     backends: Backends | None = None
     """If the Service is that of an ingress controller, which has only TCP."""
     api_loss: ApiLoss = ApiLoss.NONE
+    mark_withheld: bool = False
+    """Whether fast failover lacks a majority, or spares the Pod because no other node can serve one of its `Local` IPs."""
 
     @property
     def inside(self) -> bool:
@@ -163,9 +165,14 @@ class Cell:
         return self.backends in {Backends.STATEFUL_SET, Backends.HEADLESS}
 
     @property
+    def keeps_lost_pod(self) -> bool:
+        """Whether not even the recommended install avoids a dead node's Pod."""
+        return self.stateful or (self.traffic is Traffic.CLUSTER_IP and self.mark_withheld)
+
+    @property
     def needs_kubernetes(self) -> bool:
         """Whether requests go to the Pods of a failed node until the EndpointSlices say otherwise."""
-        is_avoided = self.recommended and not self.stateful
+        is_avoided = self.recommended and not self.keeps_lost_pod
         return self.cluster and not is_avoided
 
     @property
@@ -274,10 +281,10 @@ LIMITS: Final = (
     Limit("Dead node, default hold time", _SESSION_LOST, _DEFAULT_HOLD_S, _DEFAULT_HOLD_S, _waits_for_default_hold_time),
     Limit("Dead node, Cluster", _NODE_LOST, 56, 1.5, lambda cell: cell.cluster),
     Limit("Dead node, cluster IP", _NODE_LOST, 56, 1.5, lambda cell: cell.traffic is Traffic.CLUSTER_IP),
-    Limit("Dead node, stateful", _PODS_LOST, 56, 56, lambda cell: cell.stateful),
+    Limit("Dead node, stateful", _PODS_LOST, 56, 56, lambda cell: cell.keeps_lost_pod),
     # The control plane.
     Limit("Dead API server", _PODS_LOST, 74, 1.5, _loses_one_api_server),
-    Limit("Dead API server, stateful", _PODS_LOST, 74, 74, lambda cell: _loses_one_api_server(cell) and cell.stateful),
+    Limit("Dead API server, stateful", _PODS_LOST, 74, 74, lambda cell: _loses_one_api_server(cell) and cell.keeps_lost_pod),
     Limit("No API server", _PODS_LOST, 2, 2, _waits_for_api, plus_length=True),
     Limit("Early boot, no API server", [Disruption.EARLY_BOOT], 10, 10, _loses_api),
     # Links.

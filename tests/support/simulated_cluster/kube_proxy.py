@@ -25,6 +25,7 @@ FIRST_BACKOFF_S: Final = 0.8
 MAX_BACKOFF_S: Final = 30.0
 """Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
+CONFIG: Final = b'{"kubeproxy.config.k8s.io":{"Linux":{"MasqueradeAll":false}}}'
 METRICS: Final = b"""
 kubeproxy_sync_proxy_rules_service_changes_pending 0
 """
@@ -65,7 +66,7 @@ class KubeProxy:
         """By healthCheckNodePort."""
         self.process.spawn(self._run(late_s))
 
-    async def get(self, host: str, port: int, _path: str) -> Response | Result:
+    async def get(self, host: str, port: int, path: str) -> Response | Result:
         """Answer a speaker's request. The kernel accepts the connection also while the process is stopped."""
         await asyncio.sleep(RESPONSE_S)
         health_check = self._node.quirks.health_check
@@ -78,6 +79,8 @@ class KubeProxy:
             return Result.TIMEOUT
         if port == HEALTHZ_PORT:
             return Response(200, HEALTHY)
+        if path == "/configz":
+            return Response(200, CONFIG)
         if port == METRICS_PORT:
             return Response(200, METRICS + METRICS_OF_SYNC if self.synced else METRICS)
         endpoints = self._local_endpoints.get(port, 0)

@@ -79,7 +79,16 @@ class StepLog:
             repeated=self._now - self._last_absence_at < REPEAT_S,
             backends=cluster.layout.backends if service.workload == INGRESS else None,
             api_loss=_api_loss(cluster.layout.control_plane, event),
+            mark_withheld=self._is_mark_withheld(service, event),
         )
+
+    def _is_mark_withheld(self, service: Service, event: Event) -> bool:
+        cluster = self._cluster
+        if 2 * len(event.node_names) >= len(cluster.control_plane.nodes):
+            return True
+        local = [other for other in cluster.services if other.workload == service.workload and other.ip.policy == "Local"]
+        hit = {cluster.nodes[name] for name in event.node_names}
+        return any(reach.common_nodes(cluster, other) <= hit for other in local)
 
 
 def _api_loss(members: tuple[str, ...], event: Event) -> ApiLoss:

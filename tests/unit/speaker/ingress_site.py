@@ -53,7 +53,7 @@ class Site:
     def services_with_slices(self):
         return self.slices.keys()
 
-    def put(self, name, pods, *, port=80, protocol="TCP", setting=None, versions=(4,), addresses=None, **spec):
+    def put(self, name, pods, *, port=80, protocol="TCP", setting=None, versions=(4,), addresses=None, hints=None, **spec):
         """A Pod with "!" is not ready."""
         key = f"default/{name}"
         annotations = {ANNOTATION: setting} if setting else {}
@@ -71,6 +71,7 @@ class Site:
                         "nodeName": pod.partition("-")[2],
                         "conditions": {"ready": word == pod or "publishNotReadyAddresses" in spec, "serving": word == pod},
                         "targetRef": {"kind": "Pod", "name": pod},
+                        "hints": hints,
                     }
                 )
             document = {

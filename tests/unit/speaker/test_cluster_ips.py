@@ -8,11 +8,12 @@ from msgspec.structs import replace
 from metallb_py.kernel.netfilter.flows import Frontend
 from speaker.decide.failover_scope import Scope
 from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, NodeHealth
-from speaker.decide.world import Node
+from speaker.decide.world import Node, TrafficPolicy
 from speaker.steering.avoidance import cluster_ips
 from speaker.steering.avoidance.avoider import Avoider
 from speaker.steering.avoidance.endpoints import Redirects
-from tests.support.builders_speaker import a_world
+from speaker.steering.source_nat import MASQUERADES_ALL
+from tests.support.builders_speaker import a_service, a_world
 from tests.unit.speaker.ingress_site import ON_HOST, REPLICA, STATEFUL, WITH_CLAIM, Site, ip
 from tests.unit.speaker.peers import a_table
 
@@ -75,6 +76,7 @@ def test_both_cluster_ips_lead_to_live_pods_until_the_node_returns(site):
         {"internalTrafficPolicy": "Local", "type": "LoadBalancer"},
         {"sessionAffinity": "ClientIP"},
         {"publishNotReadyAddresses": True},
+        {"hints": {"forZones": [{"name": "a"}]}},
         {"pods": "web-2! web-3"},
         {"pods": "web-1 web-2"},
     ],
@@ -163,6 +165,38 @@ def test_without_room_for_all_dns_and_the_smallest_services_are_redirected(site,
     site.serve("xs", "web-2 web-3", port=81)
     site.settle()
     assert site.avoider.redirects.cluster_ips.services == {"default/zones", "default/xs"}
+    assert site.avoider.redirects.cluster_ips.problem.endswith(": default/web")
+
+
+def test_a_service_that_is_too_large_is_reported_until_it_shrinks(site, monkeypatch):
+    monkeypatch.setattr(cluster_ips, "SERVICE_TARGETS_MAX", 2)
+    assert not site.chosen()
+    assert site.avoider.redirects.cluster_ips.problem.endswith(": default/web")
+    site.serve(pods="web-2 web-3")
+    assert site.chosen()
+    assert not site.avoider.redirects.cluster_ips.problem
+
+
+def test_without_a_majority_only_a_node_that_shuts_down_is_avoided(site):
+    site.avoider = Avoider(site, site.table, expects_marks=lambda: False)
+    assert not site.chosen()
+    site.peers = a_table(members="23")
+    site.world = a_world("1 2 3", me="1", node={"3": Node("3", shutting_down=True)})
+    assert site.chosen() == LIVE
+
+
+def test_nothing_is_redirected_if_pods_could_get_another_source_ip(site):
+    site.avoider = Avoider(site, site.table, proxy_objection=lambda: MASQUERADES_ALL)
+    assert not site.chosen()
+    assert site.avoider.redirects.cluster_ips.problem == MASQUERADES_ALL
+
+
+@pytest.mark.parametrize("has_successor", [True, False])
+def test_a_pod_stays_in_use_if_its_mark_would_leave_an_ip_unannounced(site, has_successor):
+    service = replace(a_service("web", ready_on="2 3"), policy=TrafficPolicy.LOCAL)
+    site.world = a_world("1 2 3", service, me="1", node={"2": Node("2", network_unavailable=not has_successor)})
+    site.serve(pods="web-2 web-3", type="LoadBalancer", externalTrafficPolicy="Local")
+    assert bool(site.chosen()) == has_successor
 
 
 def test_an_internal_error_ends_only_the_redirects_of_cluster_ips(site):

@@ -1,4 +1,4 @@
-about: The only node that serves a whole shared IP dies, so its DNS Pod is not marked. The clients of the cluster IP still avoid it.
+about: The only node that serves a whole shared IP dies, so its DNS Pod is not marked. Only its external IPs avoid it.
 sequential: true
 seed: 0
 layout:

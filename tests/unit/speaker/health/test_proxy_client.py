@@ -78,6 +78,21 @@ async def test_the_first_sync_is_found_among_the_metrics_of_an_api_server(monkey
         assert await proxy_client.ProxyClient().get_first_sync(Result.SYNCED) is FirstSync.DONE
 
 
+@pytest.mark.parametrize(
+    ("config", "expected"),
+    [
+        (b'{"Linux":{"MasqueradeAll":false}}', False),
+        (b'{"iptables":{"masqueradeAll":false},"nftables":{"masqueradeAll":true}}', True),
+        (b"404 page not found", None),
+    ],
+)
+async def test_masquerade_all_is_found_in_any_section(monkeypatch, config, expected):
+    monkeypatch.setattr(proxy_client, "HEALTHZ_TIMEOUT_S", 180)
+    async with serving(chunked(config)) as port:
+        monkeypatch.setattr(proxy_client, "METRICS_PORT", port)
+        assert await proxy_client.ProxyClient().get_masquerade_all() is expected
+
+
 @pytest.mark.parametrize("path", ["/healthz", "/metrics"])
 async def test_an_endless_line_is_rejected(monkeypatch, path):
     monkeypatch.setattr(proxy_client, "HEALTHZ_TIMEOUT_S", 180)
