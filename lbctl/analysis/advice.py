@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
 from config.codes import CODES
-from config.model import ServiceKey
-from config.rules import RESERVED
+from config.model import IPAddress, ServiceKey
+from config.rules import DIFFERENT_PODS, RESERVED
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
+from controller.decide.ipam.checks import incompatible
+from controller.decide.plan import Planner
 from lbctl.analysis.bgp import bgp_reason
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces
@@ -47,13 +50,15 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
     local = spec.external_traffic_policy == "Local"
     by_cilium = endpoints.is_served_by_cilium(facts.about(service.key).slices)
     match code:
+        case "LB002":
+            return _how_to_share(service, facts)
         case "LB003" if pool:
             return f"Use a name from `lbctl pools`, or remove {pool}."
         case "LB005" if request:
             where = f"the pool that {pool} names" if pool else "one pool"
             return f"Set {request} to IPs from {where}, or add the IPs to that pool. `lbctl pools` lists the ranges."
         case "LB006":
-            return _move_holders(service, facts)
+            return _how_to_share(service, facts) or _move_holders(service, facts)
         case "LB009" if peers := bgp_reason.peers_without_advertisement(service, facts):
             return (
                 f"No BGPAdvertisement selects this Service, so BGPPeer {peers} gets no route to it. Create one for its pool, and "
@@ -95,6 +100,42 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return "Check that the endpoints listen on the EndpointSlice's port. Other guesses are kube-proxy and the firewall on the announcing node."
         case _:
             return ""
+
+
+def _how_to_share(service: Service, facts: Facts) -> str:
+    """Return the remedy if a Service with the same sharing key has an IP that this one could get; otherwise empty."""
+    planner = planner_of(facts)
+    requester = None if planner is None else planner.services.get(ServiceKey(service.key))
+    if planner is None or requester is None or not requester.sharing.key:
+        return ""
+    for address in requester.wanted_addresses or _ips_with_its_key(requester.key, planner):
+        conflict = planner.ledger.obstacle(address, requester.sharing)
+        if conflict is None:
+            continue
+        holder = planner.services[conflict.holders[0]]
+        if holder is requester or holder.sharing.key != requester.sharing.key:
+            continue
+        lead = f"To share {address} with {holder.key},"
+        if conflict.port is not None:
+            protocol, number = conflict.port
+            return f"{lead} move one of them off port {number}/{protocol}. If both need it, this Service needs another IP."
+        return (
+            f"{lead} set externalTrafficPolicy: Cluster on both. To keep the clients' source IPs, set Local on both instead; "
+            f'with different selectors, both then need the annotation {DIFFERENT_PODS}: "true", and Pods on a common node.'
+        )
+    return ""
+
+
+def _ips_with_its_key(key: ServiceKey, planner: Planner) -> Iterator[IPAddress]:
+    """Yield an IP with the Service's sharing key from each pool and family that it may use."""
+    service = planner.services[key]
+    for name, pool in sorted(planner.ledger.pools.items()):
+        is_tried = name == service.wanted_pool if service.wanted_pool else pool.auto_assign
+        if not is_tried or incompatible(pool, service.namespace, service.labels):
+            continue
+        for cluster_ip in service.cluster_ips:
+            if address := planner.ledger.first_with_key(name, cluster_ip.version, service.sharing.key):
+                yield address
 
 
 def _move_holders(service: Service, facts: Facts) -> str:

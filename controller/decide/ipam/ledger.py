@@ -72,7 +72,7 @@ class Changes(msgspec.Struct):
     """A pool got its first retained IP or lost its last. Refusals say whether a pool has any."""
     new_claimant: bool = False
     """An IP got an additional holder, was claimed again after its release, or was retained. The
-    refusal of a requested IP says who has it."""
+    refusal of a requested or shared IP says who has it."""
     pool_ran_out: bool = False
     """The last free IP in one family of a pool was taken. Refusals name the exhausted families."""
 
@@ -261,6 +261,23 @@ class Ledger:
             all_others = set(self.holders_of(address)) - {service, ignoring}
             return msgspec.structs.replace(clash, holders=tuple(sorted(all_others)))
         return None
+
+    def first_with_key(self, pool: PoolName, version: int, key: str) -> IPAddress | None:
+        """Return the pool's first IP that auto-assignment tries for a sharing key, because its holders have that key."""
+        shareable = self._shareable.get((key, pool, version))
+        if shareable is None:
+            return None
+        return _address(version, shareable.positions[0].number)
+
+    def obstacle(self, address: IPAddress, sharing: Sharing) -> Conflict | None:
+        """Return why a further Service cannot share an IP. Unlike conflict(), it names only one holder."""
+        rivals = self._rivals(address.version, int(address), sharing)
+        others = [(holder, self._sharing[holder]) for holder in rivals]
+        clash = conflict(ServiceKey(""), sharing, address, others)
+        if clash is None or clash.port is not None:
+            return clash
+        incompatible = (holder for holder in sorted(self.holders_of(address)) if not sharing.allows(self._sharing[holder]))
+        return msgspec.structs.replace(clash, holders=(next(incompatible),))
 
     def _rivals(self, version: int, number: int, sharing: Sharing) -> Collection[ServiceKey]:
         """Return the holders of an IP that decide whether a Service can share it."""

@@ -66,5 +66,18 @@ def exhausted_message(
     if ledger.has_retained(name, version):
         cause += " or retained for deleted Services"
     if sharing.key:
-        cause += f', none can be shared with sharing key "{sharing.key}" on these ports'
+        cause += f', none can be shared with sharing key "{sharing.key}": {_why_not_shared(name, version, ledger, sharing)}'
     return f'pool "{name}" has no free IPv{version} address ({cause})'
+
+
+def _why_not_shared(name: PoolName, version: int, ledger: Ledger, sharing: Sharing) -> str:
+    """Return the obstacle on the first IP that the allocator has tried to share."""
+    address = ledger.first_with_key(name, version, sharing.key)
+    if address is None:
+        return "no Service on an assignable IP has that key"
+    conflict = ledger.obstacle(address, sharing)
+    if conflict is None:
+        return f"{address} is retained"
+    if conflict.port is not None:
+        return str(conflict)
+    return f"{conflict.holders[0]} has {address}, but {conflict.cause}"

@@ -100,14 +100,11 @@ def _with_stale_refusal(state: Pass) -> frozenset[ServiceKey]:
 
 def _refusal_may_be_stale(state: Pass, service: Service) -> bool:
     """Return whether the IPs that others have taken could change this Service's refusal."""
-    # The refusal of a requested IP names its holders.
-    if service.wanted_addresses and state.ledger.changes.new_claimant:
+    names_holders = service.wanted_addresses or service.sharing.key
+    if names_holders and state.ledger.changes.new_claimant:
         return True
     if service.namespace in state.quotas and service.namespace in state.ledger.namespaces.changed:
         return True
     needs_pair = len(service.cluster_ips) > 1 and service.policy is not FamilyPolicy.PREFER_DUAL
-    if not needs_pair:
-        return False
     # The refusal of a pair names the exhausted family, so it changes when the other runs out too.
-    shareable_ips_changed = bool(service.sharing.key) and state.ledger.changes.new_claimant
-    return state.ledger.changes.pool_ran_out or shareable_ips_changed
+    return needs_pair and state.ledger.changes.pool_ran_out

@@ -880,8 +880,24 @@ class TestSharing:
         refused = made.decisions[ServiceKey("default/c")]
         assert refused.detail == (
             'no available IPs: pool "default" has no free IPv4 address'
-            ' (all 1 in use, none can be shared with sharing key "k" on these ports)'
+            ' (all 1 in use, none can be shared with sharing key "k": port TCP/80 is already in use on "10.0.0.0" by default/a)'
         )
+
+    @pytest.mark.parametrize(
+        ("difference", "obstacle"),
+        [
+            ({"backend": "app=b"}, "default/a has 10.0.0.0, but Services that share an IP must have the same externalTraffic"),
+            ({"key": "typo"}, "no Service on an assignable IP has that key"),
+        ],
+    )
+    def test_a_refusal_names_the_obstacle_to_sharing(self, difference: dict[str, str], obstacle: str) -> None:
+        made = planner(self.sharer("a"), self.sharer("b", ports="TCP/81", **difference), config=ONE)
+        assert obstacle in made.decisions[ServiceKey("default/b")].detail
+
+    def test_a_refusal_follows_a_new_holder(self) -> None:
+        made = planner(self.sharer("b"), self.sharer("c", ports="TCP/81", backend="app=c"), config=ONE)
+        change(made, self.sharer("a", ports="TCP/82"))
+        assert "default/a has 10.0.0.0" in made.decisions[ServiceKey("default/c")].detail
 
     def test_services_are_reconsidered_when_sharing_the_ip_and_conditions_change(self) -> None:
         made = planner(self.sharer("a"), self.sharer("b", ports="TCP/81"), config=ONE)
