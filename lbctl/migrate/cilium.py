@@ -18,6 +18,8 @@ from lbctl.migrate.reading import FieldReader, by_kind
 from lbctl.migrate.writing import Document, ResourceWriter, seconds, selectors, without_ends
 
 GROUP: Final = "cilium.io"
+KIND_PREFIXES: Final = ("CiliumLoadBalancer", "CiliumL2", "CiliumBGP")
+"""The kinds that configure its load balancer. The group also has network policies, and much else."""
 NAMESPACE: Final = "io.kubernetes.service.namespace"
 NAME: Final = "io.kubernetes.service.name"
 WELL_KNOWN: Final = {
@@ -33,7 +35,8 @@ Peers = list[tuple[str, Mapping[str, Any]]]
 
 def can_convert(document: Document) -> bool:
     """Return whether this module converts a document."""
-    return str(document.get("apiVersion", "")).startswith(f"{GROUP}/")
+    in_group = str(document.get("apiVersion", "")).startswith(f"{GROUP}/")
+    return in_group and str(document.get("kind", "")).startswith(KIND_PREFIXES)
 
 
 def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:

@@ -14,6 +14,8 @@ from lbctl.migrate.reading import FieldReader, by_kind
 from lbctl.migrate.writing import Document, ResourceWriter, seconds, selectors
 
 GROUPS: Final = ("network.kubesphere.io/", "network.openelb.io/")
+KINDS: Final = ("Eip", "BgpConf", "BgpPeer")
+"""KubeSphere keeps its network policies and the Pods' IP pools in the same group."""
 DEFAULT: Final = "eip.openelb.kubesphere.io/is-default-eip"
 REACH: Final = "can_reach:"
 PORT: Final = 179
@@ -21,7 +23,7 @@ PORT: Final = 179
 
 def can_convert(document: Document) -> bool:
     """Return whether this module converts a document."""
-    return str(document.get("apiVersion", "")).startswith(GROUPS)
+    return str(document.get("apiVersion", "")).startswith(GROUPS) and document.get("kind") in KINDS
 
 
 def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:

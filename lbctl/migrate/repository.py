@@ -15,14 +15,12 @@ from lbctl.documents.trees import is_well_formed, merge, reference
 from lbctl.gitops.files import real
 from lbctl.gitops.releases import find
 from lbctl.gitops.repository import OBJECTS, content, read, texts
-from lbctl.migrate import legacy_metallb, pins, services
+from lbctl.migrate import cilium, legacy_metallb, pins, services
 from lbctl.migrate.convert import Converted, converted, product
 
-_CILIUM_KINDS: Final = ("CiliumLoadBalancer", "CiliumL2", "CiliumBGP")
-"""The prefixes of those that configure its load balancer."""
 _SIGNS: Final = (
     OBJECTS.pattern,
-    *(rf"\bkind\W+{kind}" for kind in _CILIUM_KINDS),
+    *(rf"\bkind\W+{kind}" for kind in cilium.KIND_PREFIXES),
     r"(?:purelb|network\.kubesphere|network\.openelb)\.io/v\d",
     r"(?:cidr|range)-global:",
 )
@@ -55,8 +53,6 @@ def _is_relevant(document: Document) -> bool:
         return True
     if not is_well_formed(value):
         return False
-    if product(value) == "Cilium":
-        return reference(value).kind.startswith(_CILIUM_KINDS)
     legacy = legacy_metallb.settings(value)
     if legacy is not None:
         return "address-pools" in legacy.value or "peer-address" in str(legacy.value)  # Other programs have `peers` too.
