@@ -15,6 +15,7 @@ from config.cross_validation import ReferencePolicy, ValidationContext
 from config.model import Pool
 from config.problem import Problem, Severity
 from config.rules import HOST_BITS
+from lbctl.documents import placeholders
 from lbctl.documents.trees import is_well_formed, reference
 from lbctl.migrate import cilium, kube_vip, legacy_metallb, openelb, purelb, services
 from lbctl.migrate.reading import NO_COUNTERPART
@@ -63,7 +64,10 @@ def converted(documents: Sequence[Document], namespace: str) -> Converted:
     notes += (problem for reader in service_readers for problem in reader.finish())
     written = sorted(writer.documents, key=_kind_order)
     compiled = compile_config(written, {}, {}, ValidationContext(references=ReferencePolicy.WARN))
-    notes += (problem for problem in compiled.problems if problem.code not in {"not-in-force", HOST_BITS})
+    by_reference = {reference(document): document for document in written}
+    for problem in compiled.problems:
+        if problem.code not in {"not-in-force", HOST_BITS}:
+            notes.append(placeholders.explain(problem, by_reference.get(problem.object)))
     pools = tuple(compiled.config.pools.values())
     return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers), pools)
 
