@@ -57,7 +57,7 @@ def run(options: argparse.Namespace) -> int:
         problems.append(unreadable(" ".join(files), 0, message, "check the path"))
         errors += 1
     if options.output == "json":
-        print(json.dumps([located.as_json() for located in problems], indent=2, ensure_ascii=sys.stdout.isatty()))
+        print(json.dumps([located.as_json() for located in problems], indent=2))
     else:
         _print_problems(problems)
         _print_replacement(problems, documents, options.namespace or DEFAULT_NAMESPACE)

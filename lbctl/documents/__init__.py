@@ -18,6 +18,7 @@ import yaml
 from config import yaml_text
 from config.model import ObjectRef
 from config.problem import Problem, as_json
+from config.text import escape
 from lbctl.documents import placeholders
 
 UNREADABLE: Final = "unreadable"
@@ -89,7 +90,7 @@ class FileProblem:
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}" if self.line else self.file
-        return f"{where}: {self.problem.severity.value}: {self.problem}"
+        return escape(f"{where}: {self.problem.severity.value}: {self.problem}")
 
     def as_json(self) -> dict[str, str | int]:
         """Return the problem for JSON output."""

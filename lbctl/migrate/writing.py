@@ -97,4 +97,4 @@ Dumper.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile(r"^[yYnN]$"), 
 
 def as_yaml(documents: Sequence[Document]) -> str:
     """Return the objects as one YAML file."""
-    return yaml.dump_all(documents, Dumper=Dumper, sort_keys=False, allow_unicode=True)
+    return yaml.dump_all(documents, Dumper=Dumper, sort_keys=False)

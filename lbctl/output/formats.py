@@ -47,10 +47,10 @@ def format_message(text: str, indent: str = "  ", longest: int = MESSAGE_MAX) ->
 
 
 def format_line(text: str, indent: str = "  ") -> str:
-    """Return a line whose commands name the user's cluster. For a terminal, it is escaped and wrapped."""
-    text = qualified(text)
+    """Return an escaped line whose commands name the user's cluster. For a terminal, it is wrapped."""
+    text = escape(qualified(text))
     columns = _columns()
-    return wrap(escape(text), columns, indent) if columns else text
+    return wrap(text, columns, indent) if columns else text
 
 
 def wrap(line: str, columns: int, indent: str = "  ") -> str:
