@@ -12,6 +12,7 @@ from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from config.codes import CODES
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.nodes import node_addresses, routing
@@ -20,6 +21,7 @@ from metallb_py.kube.objects import Node
 from metallb_py.status.speaker import SpeakerStatus
 
 _BIND_ERROR_CODES: Final = {"EADDRINUSE": "LB061", "EADDRNOTAVAIL": "LB059"}
+_WAIT: Final = CODES["LB156"].remedy
 
 
 def pod_findings(facts: Facts) -> Iterator[Finding]:
@@ -31,16 +33,21 @@ def pod_findings(facts: Facts) -> Iterator[Finding]:
         yield Finding("LB050", f"no controller Pod found in namespace {facts.lb_namespace}")
     elif not any(pod.ready for pod in controllers):
         starting = [pod for pod in controllers if pod.transition is Transition.STARTING]
-        expected = (_in_transition(pod, facts) for pod in starting)
-        yield next(filter(None, expected), Finding("LB050", no_controller(facts)))
-    if not facts.daemons_of("speaker"):
+        is_expected = any(_in_transition(pod, facts) for pod in starting)
+        yield Finding("LB050", no_controller(facts), _WAIT if is_expected else "")
+    speakers = facts.daemons_of("speaker")
+    if not speakers:
         yield Finding(
             "LB054",
             f"no speaker Pod found in namespace {facts.lb_namespace}",
             f"Run `kubectl describe daemonsets -n {facts.lb_namespace}`, and check the Events, tolerations and nodeSelector.",
             advisory=facts.only_allocates,
         )
-    yield from _unready_speakers(facts)
+    unready = list(_unready_speakers(facts))
+    yield from unready
+    none_is_ready = bool(speakers) and not any(pod.ready for pod in speakers)
+    if none_is_ready and all(finding.advisory for finding in unready):
+        yield Finding("LB054", f"no speaker Pod is ready in namespace {facts.lb_namespace}", _WAIT)
 
 
 def speaker_findings(facts: Facts) -> list[Finding]:

@@ -8,6 +8,7 @@ import pytest
 
 from lbctl.analysis.daemons.rollout import awaited, check
 from lbctl.commands import doctor
+from lbctl.commands.status import render as render_status
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import TRANSITION_MAX_S, Environment, Facts, Workload
 from lbctl.facts.rollout import REVISION_LABEL, parse
@@ -137,12 +138,20 @@ def examined(facts, capsys):
     return status, failures, warnings
 
 
-@pytest.mark.parametrize("component", ["controller", "speaker"])
 @pytest.mark.parametrize("container", [CREATING, {"state": {"running": {}}}])
-def test_a_starting_pod_is_a_warning_until_it_is_overdue(component, container, capsys):
-    assert examined(replacing(component, container, 5), capsys) == (0, set(), {"LB156"})
-    overdue = {"LB050"} if component == "controller" else {"LB054"}
-    assert examined(replacing(component, container, TRANSITION_MAX_S), capsys) == (1, overdue, set())
+def test_a_starting_speaker_is_a_warning_until_it_is_overdue(container, capsys):
+    assert examined(replacing("speaker", container, 5), capsys) == (0, set(), {"LB156"})
+    assert examined(replacing("speaker", container, TRANSITION_MAX_S), capsys) == (1, {"LB054"}, set())
+
+
+@pytest.mark.parametrize(("component", "code"), [("controller", "LB050"), ("speaker", "LB054")])
+def test_status_and_doctor_fail_while_the_only_pod_starts(component, code, capsys):
+    facts = replacing(component, CREATING, 5)
+    alone = replace(with_only(facts, ()), daemons=tuple(pod for pod in facts.daemons if pod.node == "n2"))
+    assert examined(alone, capsys)[:2] == (1, {code})
+    assert render_status(alone, "json") == 1
+    (finding,) = json.loads(capsys.readouterr().out)["findings"]
+    assert "status --wait" in finding["remedy"]
 
 
 def test_an_old_speaker_that_stops_is_a_warning(capsys):
