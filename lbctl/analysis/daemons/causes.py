@@ -16,6 +16,7 @@ from config.codes import CODES
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.nodes import node_addresses, routing
+from lbctl.analysis.services.announcements import LIVE_STATES
 from lbctl.facts.model import Daemon, Facts, Transition
 from metallb_py.kube.objects import Node
 from metallb_py.status.speaker import SpeakerStatus
@@ -121,8 +122,6 @@ def memberlist_findings(facts: Facts) -> list[Finding]:
     for member in members(facts):
         # A speaker that is cut off itself misses all others, which says nothing about them.
         observers = _missed_by(member, facts) - explained
-        if member.gossip is not None:  # A suspicion is refuted or becomes a death within seconds.
-            observers = observers.difference(member.gossip.get("suspect", ()))
         if member.node in explained or not observers:
             continue
         wrong_routes = [_wrong_route(member.node, observer, facts) for observer in sorted(observers)]
@@ -145,11 +144,11 @@ def _wrong_route(first: str, second: str, facts: Facts) -> Finding | None:
 
 
 def _missed_by(member: Member, facts: Facts) -> frozenset[str]:
-    """Return the speakers that do not see a member alive, although it has a Pod."""
+    """Return the speakers that have lost a member, although it has a Pod."""
     has_no_pod = facts.daemons is not None and not member.pod
     if member.gossip is None or has_no_pod:
         return frozenset()
-    observers = [nodes for state, nodes in member.gossip.items() if state != "alive"]
+    observers = [nodes for state, nodes in member.gossip.items() if state not in LIVE_STATES]
     return frozenset[str]().union(*observers)
 
 

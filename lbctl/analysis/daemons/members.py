@@ -9,7 +9,7 @@ from functools import lru_cache
 from config.model import NodeName
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import excluded_nodes
-from lbctl.analysis.services.announcements import live_members
+from lbctl.analysis.services.announcements import LIVE_STATES, live_members
 from lbctl.facts.model import Facts
 
 JOIN_ADVICE = "Run `lbctl members` to see why speakers are missing from the memberlist cluster."
@@ -50,7 +50,7 @@ class Member:
     @property
     def is_healthy(self) -> bool:
         """Whether nothing known prevents it from announcing."""
-        alive_for_all = self.gossip is None or self.gossip.keys() <= {"alive"}
+        alive_for_all = self.gossip is None or self.gossip.keys() <= LIVE_STATES
         return self.ready is not False and alive_for_all
 
 

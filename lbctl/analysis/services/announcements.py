@@ -26,6 +26,9 @@ from metallb_py.status.controller import AllocationStatus
 from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
 
+LIVE_STATES = frozenset({"alive", "suspect"})
+"""The memberlist states that are no fault. A suspicion is refuted or becomes a death within seconds."""
+
 
 @dataclass(frozen=True, slots=True)
 class Announcers:
@@ -124,7 +127,7 @@ def live_members(status: SpeakerStatus) -> frozenset[str] | None:
     """Return the alive and suspect members in a speaker's view, itself included; None if it reports no view."""
     if status.gossip is None or not status.gossip.members:
         return None
-    return frozenset(member.name for member in status.gossip.members if member.state in {"alive", "suspect"})
+    return frozenset(member.name for member in status.gossip.members if member.state in LIVE_STATES)
 
 
 def condition(service: objects.Service | None, type_: str) -> objects.Condition | None:
