@@ -28,6 +28,8 @@ from speaker.health.witness_requests import WitnessRequests
 
 STARVATION_LASTS_S: Final = 15.0
 """How long a report of CPU starvation counts. memberlist repeats its event sooner than this, for as long as it holds."""
+REPORTED_STALL_S: Final = 0.1
+"""The shortest wait for CPU that is worth a warning. Shorter ones are usual on a busy node, and no client notices them."""
 COMPARED_NODES: Final = 8
 
 
@@ -58,6 +60,7 @@ class Reliability:
         self._alone_since: float | None = None
         self._starvation: Impairment | None = None
         self._starved_until = -math.inf
+        self._stalls_until = -math.inf
 
         self._timer = Timer(self._update)
         exchange.on_message.append(self._received)
@@ -103,8 +106,10 @@ class Reliability:
                 self._ping_loss.lost(event, now)
                 self._own_link.loses_pings(until=self._ping_loss.ends_at)
             case effects.Starved():
-                self._starvation = impairments.of_starvation(event)
-                self._starved_until = now + STARVATION_LASTS_S
+                self._stalls_until = now + STARVATION_LASTS_S
+                if event.longest_s >= REPORTED_STALL_S:
+                    self._starvation = impairments.of_starvation(event)
+                    self._starved_until = self._stalls_until
             case _:
                 return
         self._timer.set(now)  # Not from within memberlist, which an exception would stop.
@@ -173,7 +178,7 @@ class Reliability:
 
         A node that is known to have a bad link is the likely cause. A starved speaker reads its replies too late.
         """
-        if now < self._starved_until:
+        if now < self._stalls_until:
             self._ping_loss.explained()
         reports = filter(None, self._exchange.reports.values())
         if any(UNRELIABLE_LINK in report.faults for report in reports):

@@ -129,6 +129,15 @@ def test_starvation_alone_is_reported_and_moves_nothing(names, recommended):
     simulate(script, recommended=recommended)
 
 
+def test_short_waits_for_cpu_are_not_reported():
+    async def script(controls, _owners):
+        starve(controls, controls.nodes, 0.07, 40)
+        await asyncio.sleep(40)
+        assert logged(controls, "SpeakerStarved") == logged(controls, "PacketLoss") == set()
+
+    simulate(script, recommended=True)
+
+
 # Flapping.
 
 
