@@ -16,12 +16,13 @@ from prometheus_client import CollectorRegistry
 
 from memberlist.transport import MakeSockets, Transport
 from metallb_py.kernel.host import LINUX, HostKernel
+from metallb_py.kernel.netlink.tcp import source_towards
 from metallb_py.kernel.packets.sockets import OpenSocket, PacketSocket
 from metallb_py.kube.client import KubeClient
 from metallb_py.status.speaker import SpeakerStatus
 from metallb_py.telemetry.server import Authorize, Listeners, ProbeHandler, TelemetryServer
 from speaker import optional
-from speaker.bgp.sessions.probe import Connect, connect_by_tcp
+from speaker.bgp.sessions.probe import Connect, SourceTowards, connect_by_tcp
 from speaker.gossip.hosts.host_sockets import OpenPings, PingSockets
 from speaker.health import boot_marker
 from speaker.health.datapath.probe_sockets import DataPathSockets, ProbeSockets
@@ -87,6 +88,7 @@ class Edges:
     """ExaBGP and the BFD process."""
     programs_can_bind_to_device: Callable[[], bool]
     router_probes: Connect
+    source_towards: SourceTowards
 
 
 def linux_edges(settings: Settings, api: KubeClient) -> Edges:
@@ -110,4 +112,5 @@ def linux_edges(settings: Settings, api: KubeClient) -> Edges:
         programs=Spawner(settings.bgp_folder, settings.bgp_starter),
         programs_can_bind_to_device=unprivileged_bind_to_device,
         router_probes=connect_by_tcp,
+        source_towards=source_towards,
     )

@@ -26,6 +26,8 @@ class PeerStatus(Struct, kw_only=True):
     """How the session ended."""
     cause: str = ""
     """What the speaker has found out about why it is down."""
+    source: str = ""
+    """The address from which it tries to connect, once it has looked for that cause."""
     established: int = 0
     families: Sequence[str] = ()
     hold_time_s: int | None = None

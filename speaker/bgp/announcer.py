@@ -163,6 +163,8 @@ class Announcer:
         """Set when the sessions or their states change; session_watch.py waits for it."""
         self.causes: dict[PeerName, str] = {}
         """The diagnosed cause for each session that stays down; maintained by session_watch.py."""
+        self.sources: dict[PeerName, str] = {}
+        """The source address of each of these sessions."""
 
         self._synced_config: Config | None = None
         self._synced_facts: NodeFacts | None = None
@@ -423,4 +425,5 @@ class Announcer:
         else:
             report.reason = describe_down_reason(state.down_reason)
             report.cause = self.causes.get(peering.peer, "")
+            report.source = self.sources.get(peering.peer, "")
         return report

@@ -46,7 +46,9 @@ class BgpSubsystem:
         self._advertisers = AdvertiserLookup(context.client, context.namespace, admission.recheck)
         route_admission = RouteAdmission(admission, proxy_gate, self._advertisers)
         self.announcer = Announcer(supervisor, self._node_facts, report, self._routers, self.bfd.want, route_admission)
-        self._sessions = SessionWatch(self.announcer, report, annotate=api.state.annotate, connect=edges.router_probes)
+        self._sessions = SessionWatch(
+            self.announcer, report, annotate=api.state.annotate, connect=edges.router_probes, source=edges.source_towards
+        )
 
     def _sessions_changed(self) -> None:
         self._context.dirty.set()

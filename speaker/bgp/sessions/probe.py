@@ -31,6 +31,8 @@ _UNREACHABLE_ERRNOS: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, e
 
 Connect: TypeAlias = Callable[[Neighbor, float], Awaitable[ConnectResult]]
 """Tries a router's BGP port once, with a timeout."""
+SourceTowards: TypeAlias = Callable[[IPAddress, str], IPAddress | None]
+"""Returns the source address that the kernel chooses for a router, through an interface if one is named."""
 
 
 async def connect_by_tcp(neighbor: Neighbor, timeout_s: float) -> ConnectResult:

@@ -21,6 +21,7 @@ from typing import Final, Protocol
 
 from config import bgp_sessions
 from config.model import PeerName
+from metallb_py.kernel.netlink.tcp import source_towards
 from metallb_py.kernel.timer import wait_until
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.reasons import describe_down_reason
@@ -36,7 +37,7 @@ from speaker.bgp.sessions.health import (
     SessionSnapshot,
     likely_cause,
 )
-from speaker.bgp.sessions.probe import Connect, connect_by_tcp, probe
+from speaker.bgp.sessions.probe import Connect, SourceTowards, connect_by_tcp, probe
 
 BFD_DOWN: Final = "BFD reports the path to the router down"
 MAX_CONCURRENT_PROBES: Final = 32
@@ -70,6 +71,7 @@ class SessionWatch:
         report_after_s: float = REPORT_AFTER_S,
         annotate: Callable[[Mapping[str, str | None]], None] = lambda _: None,
         connect: Connect = connect_by_tcp,
+        source: SourceTowards = source_towards,
     ) -> None:
         """Prepare to monitor the BGP sessions of `announcer`, and to report them to `listener`.
 
@@ -77,6 +79,7 @@ class SessionWatch:
         """
         self._annotate = annotate
         self._connect = connect
+        self._source_towards = source
         self._announcer = announcer
         self._listener = listener
         self._health = SessionHealth(report_after_s)
@@ -102,11 +105,13 @@ class SessionWatch:
         self._annotate(bgp_sessions.write(up_by_peer))
         for gone in self._announcer.causes.keys() - sessions.keys():
             del self._announcer.causes[gone]
+            del self._announcer.sources[gone]
             self._reported_causes.pop(gone, None)
         for effect in self._health.update(sessions, now):
             match effect:
                 case Established(peer=peer):
                     self._announcer.causes.pop(peer, None)
+                    self._announcer.sources.pop(peer, None)
                     self._reported_causes.pop(peer, None)
                     self._listener.session_up(peer)
                 case SessionLost(peer=peer, lasted_s=lasted_s, reason=reason):
@@ -153,7 +158,17 @@ class SessionWatch:
             self._diagnosing.discard(request.peer)
         if cause is not None:
             self._announcer.causes[request.peer] = cause
+            self._announcer.sources[request.peer] = self._source(request.peer)
             self._report_cause(request, cause)
+
+    def _source(self, peer: PeerName) -> str:
+        """Return the address from which a session connects; empty without a router or a route to it."""
+        peering = self._peering(peer)
+        if peering is None:
+            return ""
+        neighbor = peering.neighbor
+        source = neighbor.local or self._source_towards(neighbor.peer, neighbor.interface)
+        return "" if source is None else str(source)
 
     async def _find_cause(self, peer: PeerName) -> str | None:
         """Return why a session is down; None if it came up or was removed meanwhile."""

@@ -91,6 +91,7 @@ class SpeakerContainer:
             programs=sidecar,
             programs_can_bind_to_device=lambda: True,
             router_probes=sidecar.connect,
+            source_towards=lambda *_: None,
         )
 
     async def _run(self, settings: speaker_settings.Settings, edges: Edges) -> None:
