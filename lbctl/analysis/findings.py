@@ -28,6 +28,12 @@ class Finding:
     """The only port that it is about, such as 80/TCP."""
     advisory: bool = field(default=False, compare=False)
     """Whether a check reports it as a warning: nothing shows that a client is harmed or that the installation is broken."""
+    cause: str = field(default="", compare=False)
+    """What its repeats on other nodes or for other Services have in common with it; see repeats.py."""
+    place: str = field(default="", compare=False)
+    """Its node, as a list of such repeats names it."""
+    service: str = field(default="", compare=False)
+    """The Service that its message begins with."""
 
     @property
     def remedy(self) -> str:
@@ -41,6 +47,14 @@ class Finding:
     def on(self, node: str) -> Finding:
         """Return the finding, limited to one node."""
         return replace(self, nodes=frozenset({node}))
+
+    def seen_at(self, place: str, cause: str) -> Finding:
+        """Return the finding as one occurrence of a cause that other nodes may have too."""
+        return replace(self, place=place, cause=cause)
+
+    def of_service(self, service: str) -> Finding:
+        """Return the finding with the name of its Service, for a list that covers several."""
+        return replace(self, text=f"{service}: {self.text}", cause=self.cause or self.text, service=service)
 
     def names(self, address: str) -> bool:
         """Return whether its message names an IP."""
@@ -82,13 +96,17 @@ def with_remedies(findings: Iterable[Finding]) -> list[str]:
 
 def stale_caches(statuses: Iterable[AnyStatus]) -> list[str]:
     """Return a message for each daemon and kind whose watch has been silent for too long."""
-    messages = []
+    return [finding.text for finding in stale_cache_findings(statuses)]
+
+
+def stale_cache_findings(statuses: Iterable[AnyStatus]) -> Iterator[Finding]:
+    """Yield the findings behind stale_caches()."""
     for status in statuses:
         daemon = status.node if isinstance(status, SpeakerStatus) else "controller"
         stale_views = status.stale_views or {}
         for kind, silent_s in stale_views.items():
-            messages.append(f"{daemon} has received no {kind} updates for {silent_s} s; its cache may be stale")
-    return messages
+            text = f"{daemon} has received no {kind} updates for {silent_s} s; its cache may be stale"
+            yield Finding("LB052", text).seen_at(daemon, kind)
 
 
 def key_mismatches(statuses: Iterable[AnyStatus]) -> list[str]:
@@ -118,3 +136,14 @@ def down_reason(session: PeerStatus | None) -> str:
     """Return why a BGP session is down."""
     reported = "" if session is None else session.cause or session.reason
     return reported or "not established yet"
+
+
+def session_down(node: str, peer: str, why: str, session: PeerStatus | None, address: str = "") -> Finding:
+    """Return the finding for a BGP session that is down, with the source address that the router must expect."""
+    router = f"{peer} ({address})" if address else peer
+    text = f"the BGP session between {node} and {router} is down: {why}"
+    place = node
+    if session is not None and session.source:
+        text += f"; {node} connects from {session.source}"
+        place += f" (from {session.source})"
+    return Finding("LB042", text).seen_at(place, f"{peer}: {why}")

@@ -19,6 +19,7 @@ from lbctl.analysis.doctor.checks import installation_findings
 from lbctl.analysis.explain.explanation import Explanation, explain
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.planners.prediction import lb_class, predict
+from lbctl.analysis.repeats import merged_by_severity
 from lbctl.facts.model import Facts
 from metallb_py.status.controller import ControllerStatus
 from speaker.decide.reason import Reason
@@ -53,6 +54,11 @@ class Overview:
     warnings: tuple[Finding, ...]
     numbers: dict[str, Numbers | None]
     """The numbers in each of the figures; None if it is unknown."""
+
+    def without_repeats(self) -> Overview:
+        """Return the overview with one finding for each cause."""
+        failures, warnings = merged_by_severity(self.findings, self.warnings)
+        return replace(self, findings=failures, warnings=warnings)
 
     @property
     def summary(self) -> tuple[str, str]:
@@ -111,7 +117,7 @@ def service_findings(explained: Sequence[Explanation]) -> list[Finding]:
     """Return the problems of Services."""
     findings = []
     for explanation in explained:
-        findings += _with_service_name(explanation.service, explanation.findings)
+        findings += [finding.of_service(explanation.service) for finding in explanation.findings]
     return findings
 
 
@@ -119,12 +125,8 @@ def warnings(explained: Sequence[Explanation]) -> tuple[Finding, ...]:
     """Return the warnings about Services."""
     findings = []
     for explanation in explained:
-        findings += _with_service_name(explanation.service, explanation.warnings)
+        findings += [warning.of_service(explanation.service) for warning in explanation.warnings]
     return tuple(findings)
-
-
-def _with_service_name(service: str, findings: Sequence[Finding]) -> list[Finding]:
-    return [replace(finding, text=f"{service}: {finding.text}") for finding in findings]
 
 
 def unverified_services(facts: Facts, explained: Sequence[Explanation]) -> list[str]:

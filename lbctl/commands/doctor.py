@@ -17,12 +17,12 @@ from lbctl import network_probes, webhook_probe
 from lbctl.analysis import overview
 from lbctl.analysis.doctor import api_ip
 from lbctl.analysis.doctor.checks import run_checks
-from lbctl.analysis.doctor.framework import CheckResult
+from lbctl.analysis.doctor.framework import CheckResult, without_repeats
 from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
 from lbctl.analysis.planners.changes import applied
 from lbctl.commands.diff import read_objects
-from lbctl.facts import collect, environment
+from lbctl.facts import collect, environment, pod_ports
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -68,7 +68,7 @@ def render(
     elif sys.stdout.isatty():
         _print_for_terminal(results, verbose=output == "wide")
     else:
-        _print_for_pipe(results)
+        _print_for_pipe(results, verbose=output == "wide")
     if any(result.findings for result in results):
         return EXIT_PROBLEM
     return EXIT_OK if conclusive else EXIT_ERROR
@@ -79,7 +79,9 @@ def _data(result: CheckResult) -> object:
 
 
 def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> None:
-    shown = [result for result in results if verbose or result.status not in {"OK", "SKIP"}]
+    shown = results
+    if not verbose:
+        shown = [result for result in without_repeats(results) if result.status not in {"OK", "SKIP"}]
     for result in sorted(shown, key=lambda result: _WORST_LAST.index(result.status)):
         print(colour_status(format_message(f"{result.status:7}  {result.headline}", " " * 9)))
         for line in _details(result):
@@ -92,17 +94,24 @@ def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> Non
     print(f"Checks: {', '.join(totals)}{hint}.")
 
 
-def _print_for_pipe(results: Sequence[CheckResult]) -> None:
+def _print_for_pipe(results: Sequence[CheckResult], *, verbose: bool) -> None:
+    regrouped = results if verbose else without_repeats(results)
     for group in dict.fromkeys(result.group for result in results):
         print(HEADINGS.get(group, group.capitalize()))
-        for result in results:
+        for result, shown in zip(results, regrouped, strict=True):
             if result.group != group:
                 continue
             print(f"  {result.status:7}  {result.skipped or result.title or result.claim}")
-            for line in _details(result):
+            for line in _details(shown):
                 print(format_message(" " * 11 + line))
+            if moved := sorted(_codes(result) - _codes(shown)):
+                print(" " * 11 + f"See {', '.join(moved)}.")
     counts = Counter(result.status for result in results)
     print("\n" + ", ".join(f"{count} {status}" for status, count in sorted(counts.items())))
+
+
+def _codes(result: CheckResult) -> set[str]:
+    return {finding.code for finding in (*result.findings, *result.warnings)}
 
 
 def _details(result: CheckResult) -> list[str]:
@@ -117,7 +126,7 @@ def _details(result: CheckResult) -> list[str]:
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "doctor --pre -f pools.yaml")
-    parser.add_argument("-v", "--verbose", action="store_true", help="on a terminal, also list the passed and skipped checks")
+    parser.add_argument("-v", "--verbose", action="store_true", help="list all checks, and a finding for each node")
     parser.add_argument("--pre", action="store_true", help="run only the pre-installation checks")
     parser.add_argument(
         "-f",
@@ -145,7 +154,7 @@ def run(options: argparse.Namespace) -> int:
             probed = await network_probes.run(client, facts)
             probe_results.append(probed.result)
             probe_results.append(await webhook_probe.run(client, facts))
-            facts = replace(facts, uncontested=probed.uncontested)
+            facts = replace(facts, uncontested=probed.uncontested, pod_ports=await pod_ports.read_routed(client, facts))
         return await environment.read(client, facts)
 
     def show(facts: Facts) -> int:

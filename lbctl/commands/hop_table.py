@@ -18,11 +18,11 @@ _STATE_WIDTH: Final = max(map(len, State))
 
 def lines(path: PacketPath, *, wide: bool) -> Iterator[str]:
     """Yield the table of hops and the summary. With `wide`, each fact names its source."""
-    width = max(len(hop.name) for hop in path.hops)
+    width = max(len(hop.label) for hop in path.hops)
     indent = " " * (2 + width + 2 + _STATE_WIDTH + 2)
     for hop in path.hops:
         first, *others = [*hop.lines, *(_note(step, wide=wide) for step in hop.notes)] or [""]
-        row = format_message(f"  {hop.name:{width}}  {hop.state:{_STATE_WIDTH}}  {first}", indent, LINE_MAX)
+        row = format_message(f"  {hop.label:{width}}  {hop.state:{_STATE_WIDTH}}  {first}", indent, LINE_MAX)
         yield row[: 2 + width] + colour_status(row[2 + width :])
         yield from (format_message(indent + text, indent, LINE_MAX) for text in others)
     yield from (format_message(f"  {_note(step, wide=wide)}", "    ", LINE_MAX) for step in path.remarks)
@@ -41,6 +41,6 @@ def advice(hops: tuple[Hop, ...]) -> Iterator[str]:
     untested: dict[str, list[str]] = {}
     for hop in hops:
         if hop.test:
-            untested.setdefault(hop.test, []).append(hop.name)
+            untested.setdefault(hop.test, []).append(hop.label)
     for test, names in untested.items():
         yield format_message(f"To test {join_limited(names, 6)}: {test}.")

@@ -9,6 +9,7 @@ from lbctl.analysis.daemons import causes
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import by_severity, with_remedies
 from lbctl.analysis.nodes import node_health
+from lbctl.analysis.repeats import merged
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -25,7 +26,7 @@ def render(facts: Facts, output: str) -> int:
     else:
         rows = [_row(member) for member in listed]
         print(format_table(("NODE", "SPEAKER", "L2 SERVICES", "POD", "MEMBERLIST", "HEALTH"), rows, wide=output == "wide"))
-        for line in (*with_remedies(findings), *with_remedies(warnings)):
+        for line in (*with_remedies(merged(findings)), *with_remedies(merged(warnings))):
             print(format_message(line))
     if facts.daemons is None and not facts.speakers:
         return EXIT_ERROR

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from msgspec import UNSET
 
 from lbctl.analysis.bgp.peers import NodeProblem, Session, all_known, findings, published, sessions
+from lbctl.analysis.repeats import merged
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
@@ -44,6 +45,8 @@ def _row(session: Session) -> tuple[str, ...]:
         sent = reported.sent if up else 0
         prefixes = f"{sent}/{reported.wanted}"
     why = "" if up else session.cause
+    if reported is not None and reported.source:
+        why += f"; source address {reported.source}"
     return node, session.peer, f"{address}:{session.port}", asn, state, prefixes, why
 
 
@@ -57,10 +60,10 @@ def render(facts: Facts, output: str) -> int:
     elif entries or problems:
         print("\n".join(lines(entries, wide=output == "wide")))
         listed = set(_problem_texts(entries))
-        for problem in problems:
-            shown_above = problem.code == "LB042" or problem.text in listed  # LB042 is a session that is down.
-            if not shown_above:
-                print(format_message(f"{problem.code}: {problem.text}"))
+        # LB042 is a session that is down, which the table shows.
+        unlisted = [problem for problem in problems if problem.code != "LB042" and problem.text not in listed]
+        for problem in merged(unlisted):
+            print(format_message(f"{problem.code}: {problem.text}"))
     elif facts.objects_of("BGPPeer") == ():
         print("No BGPPeers found.")
     else:

@@ -51,8 +51,10 @@ def render(facts: Facts, output: str, *, after_rollout: bool = False) -> int:
         print(format_data(data, output))
     elif facts.is_absent:
         print(format_message(f"{facts.not_installed} (cluster: {facts.cluster})"))
+    elif output == "wide":
+        _print(state, wide=True)
     else:
-        _print(state, wide=output == "wide")
+        _print(state.without_repeats(), wide=False)
     return _exit_status(state)
 
 

@@ -44,7 +44,7 @@ class View:
 def view(facts: Facts) -> View:
     """Return the content of the page."""
     explained = explanations(facts)
-    status = overview(facts, explained)
+    status = overview(facts, explained).without_repeats()
     problems = [("FAIL", finding) for finding in status.findings]
     problems += [("WARN", warning) for warning in status.warnings]
     paths = [follow(with_warnings(explanation, facts), facts) for explanation in explained]

@@ -23,6 +23,8 @@ from metallb_py.kube.transport import Request
 PODS_MAX: Final = 3
 """How many Pods are tried for each port."""
 PORTS_MAX: Final = 8
+ROUTED_MAX: Final = 20
+_SERVICES_AT_ONCE: Final = 4
 LIMIT_S: Final = 1.0
 """How long an attempt may take. Many networks do not let the API server reach the Pods."""
 WEB_PORTS: Final = frozenset({80, 443, 8080, 8443})
@@ -41,8 +43,11 @@ class _Backend(NamedTuple):
     number: int
 
 
-async def read(client: KubeClient, facts: Facts, key: str) -> tuple[PodPort, ...]:
-    """Return what the user may find out about the Pods' side of a Service's ports."""
+async def read(client: KubeClient, facts: Facts, key: str, *, web_requests: bool = True) -> tuple[PodPort, ...]:
+    """Return what the user may find out about the Pods' side of a Service's ports.
+
+    Without `web_requests`, a web port too gets a request only if localhost has refused.
+    """
     service = facts.service(key)
     if service is None or not service.status.load_balancer.ingress:
         return ()
@@ -52,11 +57,26 @@ async def read(client: KubeClient, facts: Facts, key: str) -> tuple[PodPort, ...
     names = sorted({backend.pod for backend in backends})
     lists = await asyncio.gather(*(_declared(client, namespace, name) for name in names))
     declared = dict(zip(names, lists, strict=True))
-    tried = await asyncio.gather(*(_try(client, namespace, backend, declared[backend.pod]) for backend in backends))
+    attempts = [_try(client, namespace, backend, declared[backend.pod], web_requests=web_requests) for backend in backends]
+    tried = await asyncio.gather(*attempts)
     if any(result.on_ip is Attempt.REFUSED for result in tried):
         may_be_filtered = await _may_have_policies(client, namespace)
         return tuple(replace(result, may_be_filtered=may_be_filtered) for result in tried)
     return tuple(tried)
+
+
+async def read_routed(client: KubeClient, facts: Facts) -> Mapping[str, tuple[PodPort, ...]]:
+    """Try the ports of the first Services that only BGP advertises, because no speaker can probe their IPs."""
+    routed = {announcement.service for announcement in facts.bgp or ()}
+    keys = sorted(key for key in routed if not facts.about(key).layer2)[:ROUTED_MAX]
+    slots = asyncio.Semaphore(_SERVICES_AT_ONCE)
+
+    async def in_turn(key: str) -> tuple[PodPort, ...]:
+        async with slots:
+            return await read(client, facts, key, web_requests=False)
+
+    tried = await asyncio.gather(*map(in_turn, keys))
+    return dict(zip(keys, tried, strict=True))
 
 
 def _sample(service: Service, port: ServicePort, facts: Facts) -> list[_Backend]:
@@ -99,12 +119,15 @@ async def _declared(client: KubeClient, namespace: str, name: str) -> tuple[str,
     return tuple(dict.fromkeys(ports))
 
 
-async def _try(client: KubeClient, namespace: str, backend: _Backend, declared: tuple[str, ...]) -> PodPort:
+async def _try(
+    client: KubeClient, namespace: str, backend: _Backend, declared: tuple[str, ...], *, web_requests: bool
+) -> PodPort:
     port = backend.port
     result = PodPort(f"{port.port}/{port.protocol}", backend.pod, backend.number, declared)
     if port.protocol != "TCP":
         return result
-    if port.port in WEB_PORTS or port.name.startswith("http"):
+    is_web_port = port.port in WEB_PORTS or port.name.startswith("http")
+    if is_web_port and web_requests:
         on_localhost = asyncio.create_task(_on_localhost(client, namespace, backend))
         result = replace(result, on_ip=await _on_ip(client, namespace, backend))
         if result.on_ip is not Attempt.ACCEPTED:

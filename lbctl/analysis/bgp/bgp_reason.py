@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -10,9 +10,10 @@ from config.model import ServiceKey
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis.findings import down_reason
+from lbctl.analysis.findings import Finding, down_reason, session_down
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, Routes
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
+from lbctl.analysis.services import endpoints
 from lbctl.analysis.services.announcements import bgp_reports, can_send_any
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service
@@ -45,18 +46,31 @@ class Cause(NamedTuple):
 
 def reported(key: str, facts: Facts) -> Cause | None:
     """Return the cause according to the speakers that responded; None if no BGPAdvertisement applies there."""
+    if down := sessions_down(key, facts):
+        return Cause(SESSION_DOWN, down[0].text)
     causes = []
     for node, bgp in bgp_reports(facts).items():
         for peer, verdict in bgp.services.get(key, {}).items():
-            session = bgp.peers.get(peer)
             if not verdict.prefixes:
-                if verdict.reason != Reason.NO_MATCHING_BGP_ADVERTISEMENT:
-                    causes.append(Cause(verdict.reason, f"{node} does not advertise it to {peer}: {verdict.detail}"))
-            elif session is None or not session.up:
-                return Cause(SESSION_DOWN, f"the BGP session between {node} and {peer} is down: {down_reason(session)}")
-            elif not can_send_any(session, verdict.prefixes):
-                causes.append(Cause(Reason.FAMILY_NOT_CARRIED.value, f"{node} cannot send its routes to {peer}"))
-    return max(causes, key=_rank, default=None)
+                causes.append((node, Cause(verdict.reason, f"{node} does not advertise it to {peer}: {verdict.detail}")))
+            elif not can_send_any(bgp.peers[peer], verdict.prefixes):
+                causes.append((node, Cause(Reason.FAMILY_NOT_CARRIED.value, f"{node} cannot send its routes to {peer}")))
+    cause = _most_telling(key, causes, facts)
+    if cause is None or cause.reason == Reason.NO_MATCHING_BGP_ADVERTISEMENT:
+        return None
+    return cause
+
+
+def sessions_down(key: str, facts: Facts) -> list[Finding]:
+    """Return a finding for each session that should carry a Service's routes, but is down."""
+    findings = []
+    for node, bgp in bgp_reports(facts).items():
+        for peer, verdict in bgp.services.get(key, {}).items():
+            session = bgp.peers.get(peer)
+            is_up = session is not None and session.up
+            if verdict.prefixes and not is_up:
+                findings.append(session_down(node, peer, down_reason(session), session))
+    return findings
 
 
 def peers_without_advertisement(service: Service, facts: Facts) -> str:
@@ -89,7 +103,7 @@ def predicted(key: str, facts: Facts) -> Cause | None:
     if routes is None or ServiceKey(key) not in routes.services:
         return None
     no_speaker = Cause(Reason.SPEAKER_DOWN.value, "no speaker is ready")
-    return max(_causes(ServiceKey(key), routes), key=_rank, default=no_speaker)
+    return _most_telling(key, list(_causes(ServiceKey(key), routes)), facts) or no_speaker
 
 
 def refused_communities(view: Service, facts: Facts) -> list[str]:
@@ -114,16 +128,28 @@ def _routes(facts: Facts) -> Routes | None:
     return BgpSimulator().decide(facts, speakers.world)
 
 
-def _causes(key: ServiceKey, routes: Routes) -> Iterator[Cause]:
+def _causes(key: ServiceKey, routes: Routes) -> Iterator[tuple[str, Cause]]:
     for node, place in routes.places.items():
         verdicts = peer_verdicts(decide(routes.services[key], place.cluster, node), place.neighborhood)
         if not verdicts:
-            yield Cause(Reason.PEER_ELSEWHERE.value, f"the nodeSelectors of no BGPPeer match {node}")
+            yield node, Cause(Reason.PEER_ELSEWHERE.value, f"the nodeSelectors of no BGPPeer match {node}")
         for verdict in verdicts:
             if verdict.prefixes:
-                yield Cause(NOT_REPORTED, f"{node} should advertise it to {verdict.peer}, but has not reported that")
+                yield node, Cause(NOT_REPORTED, f"{node} should advertise it to {verdict.peer}, but has not reported that")
             else:
-                yield Cause(verdict.reason.value, f"{node} does not advertise it to {verdict.peer}: {verdict.detail}")
+                yield node, Cause(verdict.reason.value, f"{node} does not advertise it to {verdict.peer}: {verdict.detail}")
+
+
+def _most_telling(key: str, by_node: Sequence[tuple[str, Cause]], facts: Facts) -> Cause | None:
+    """Return the best of the nodes' causes. For a Local Service, its message says what rules out a node that has a Pod."""
+    best = max((cause for _, cause in by_node), key=_rank, default=None)
+    if best is None or best.reason != Reason.NO_LOCAL_ENDPOINT:
+        return best
+    with_endpoint = endpoints.ready_nodes(key, facts)
+    for node, cause in by_node:
+        if node in with_endpoint and cause.reason != best.reason:
+            return Cause(best.reason, f"it has a ready endpoint on {node}, but {cause.detail}")
+    return best
 
 
 def _rank(cause: Cause) -> int:

@@ -13,7 +13,7 @@ import msgspec
 from config.cross_validation import BASIC_AUTH
 from config.model import Peer
 from lbctl.analysis.daemons import causes
-from lbctl.analysis.findings import Finding, config_findings, down_reason
+from lbctl.analysis.findings import Finding, config_findings, down_reason, session_down
 from lbctl.analysis.nodes import routing
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services import reachability
@@ -149,15 +149,15 @@ def findings(facts: Facts) -> Iterator[Finding]:
             yield _session_down(session, facts)
     for node, bgp in bgp_reports(facts).items():
         for problem in bgp.peer_problems:
+            finding = Finding("LB043", f"{node}: {problem.text}").seen_at(node, problem.text)
             if problem.peer not in bgp.peers:  # It is a mere warning if the peer has a session.
-                yield Finding("LB043", f"{node}: {problem.text}")
+                yield finding
             elif problem.keeps_last_valid:
-                yield Finding("LB043", f"{node}: {problem.text}", advisory=True)
+                yield replace(finding, advisory=True)
     for node, bfd in facts.sections(lambda status: status.bfd).items():
         for peer, cause in sorted(bfd.down.items()):
-            yield Finding(
-                "LB046", f"BFD between {node} and {peer} is down: {cause}", _bfd_advice(node, peer, facts), advisory=True
-            )
+            text = f"BFD between {node} and {peer} is down: {cause}"
+            yield Finding("LB046", text, _bfd_advice(node, peer, facts), advisory=True).seen_at(node, f"{peer}: {cause}")
     if facts.daemons is None:
         return
     configured = facts.objects_of("BGPPeer") or ()
@@ -176,10 +176,11 @@ def _session_down(session: Session, facts: Facts) -> Finding:
         cause = causes.visible(facts).get(node)
         if cause is not None:
             return Finding(cause.code, f"no BGP session with {peer}: {cause.text}", advisory=cause.advisory)
-    text = f"the BGP session between {node} and {peer} ({session.address}) is down"
     if wrong_route := _wrong_route(node, peer, facts):
-        return Finding("LB042", f"{text}: {wrong_route.text}", wrong_route.remedy)
-    return Finding("LB042", f"{text}: {session.cause or down_reason(session.reported)}")
+        finding = session_down(node, peer, wrong_route.text, session.reported, session.address)
+        return replace(finding, advice=wrong_route.remedy)
+    why = session.cause or down_reason(session.reported)
+    return session_down(node, peer, why, session.reported, session.address)
 
 
 def _configured(name: str, facts: Facts) -> Peer | None:

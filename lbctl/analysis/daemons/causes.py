@@ -84,14 +84,14 @@ def _in_transition(pod: Daemon, facts: Facts) -> Finding | None:
         if status.has_lost_session and why == status.not_ready:  # The speaker has stopped waiting, and calls it a fault.
             return None
         text += f": {why}"
-    return Finding("LB156", text, advisory=True)
+    return Finding("LB156", text, advisory=True).seen_at(pod.home, f"{pod.transition}: {why}")
 
 
 def _not_ready(pod: Daemon, facts: Facts) -> Finding:
     text = f"speaker Pod {pod.pod} ({pod.home or 'unscheduled'}) is not ready"
     if why := _why_not_ready(pod, facts):
         text += f": {why}"
-    return Finding("LB054", text)
+    return Finding("LB054", text).seen_at(pod.home, f"not ready: {why}")
 
 
 def _why_not_ready(pod: Daemon, facts: Facts) -> str:
@@ -127,7 +127,8 @@ def memberlist_findings(facts: Facts) -> list[Finding]:
         wrong_routes = [_wrong_route(member.node, observer, facts) for observer in sorted(observers)]
         findings += filter(None, wrong_routes)
         if None in wrong_routes:
-            findings.append(Finding("LB055", f"memberlist state of {member.node}: {member.state}").on(member.node))
+            finding = Finding("LB055", f"memberlist state of {member.node}: {member.state}")
+            findings.append(finding.on(member.node).seen_at(member.node, "missed"))
     return list(dict.fromkeys(findings))
 
 
@@ -187,7 +188,7 @@ def _bind_error(name: str, status: SpeakerStatus) -> Finding | None:
     if error is None:
         return None
     code = _BIND_ERROR_CODES.get(error.errno, "LB054")
-    return Finding(code, f"on {name}, {error.message}")
+    return Finding(code, f"on {name}, {error.message}").seen_at(name, error.errno)
 
 
 def _cut_off(name: str, status: SpeakerStatus) -> Finding | None:
@@ -228,7 +229,7 @@ def _node_down(name: str, facts: Facts) -> Finding | None:
         if heirs := _ready_by_address(facts).get(address):
             return Finding("LB058", f"node {name} is NotReady{since}, and node {heirs[0]} now has its address {address}")
     why = ready.message or ready.reason or ready.status
-    return Finding("LB057", f"node {name} is NotReady{since}: {why.rstrip('.')}")
+    return Finding("LB057", f"node {name} is NotReady{since}: {why.rstrip('.')}").seen_at(name, why)
 
 
 def _not_running(pod: Daemon, facts: Facts) -> Finding | None:

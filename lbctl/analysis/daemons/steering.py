@@ -85,7 +85,8 @@ def _arp_flux(facts: Facts) -> Iterator[Finding]:
         pairs = facts.speakers[node].arp_flux or ()
         for interface, other in pairs[:1]:  # One example is enough, since the remedy is for the whole node.
             text = f"{node} also answers ARP for {interface} on {other}, where packets that other nodes forward may be lost."
-            yield Finding("LB076", text, "Set net.ipv4.conf.all.arp_ignore=1 on all such nodes.", advisory=True)
+            advice = "Set net.ipv4.conf.all.arp_ignore=1 on all such nodes."
+            yield Finding("LB076", text, advice, advisory=True).seen_at(node, f"{interface} on {other}")
 
 
 def check(facts: Facts) -> list[Finding] | str | None:
@@ -151,6 +152,8 @@ def _redirect_notes(key: str, facts: Facts) -> Iterator[str]:
             why = report.avoided.get(lost, "is avoided")
             note = f"{lost} {why}, so connections to its Pods of {join_limited(services, SERVICES_SHOWN)} go to other Pods"
             nodes_by_note[note].append(node)
+        for pod, why in sorted(redirected.skipped.items())[:SERVICES_SHOWN]:
+            nodes_by_note[f"connections to Pod {pod} are not redirected ({why})"].append(node)
     for note, nodes in nodes_by_note.items():
         yield f"{note}, from this Service's Pods on {join_limited(nodes, NODES_SHOWN)}"
 

@@ -48,7 +48,9 @@ def check(facts: Facts) -> list[Finding] | None:
             errors = (_error(pending) for pending in queue.values())
             if first_error := next(filter(None, errors), ""):
                 finding = Finding("LB024", f"{name_of(status)} cannot write {kind.replace('_', ' ')}: {first_error}")
-                findings.append(finding.on(status.node) if isinstance(status, SpeakerStatus) else finding)
+                if isinstance(status, SpeakerStatus):
+                    finding = finding.on(status.node).seen_at(status.node, f"{kind}: {first_error}")
+                findings.append(finding)
     if findings or all_known:
         return list(dict.fromkeys(findings))
     return None

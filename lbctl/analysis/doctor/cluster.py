@@ -197,14 +197,15 @@ def _overlaps_with_nodes(pool: Pool, facts: Facts) -> Iterator[Finding]:
         for address in addresses_in((entry.type, entry.address) for entry in entries):
             if any(address in ip_range for ip_range in wide_ranges):
                 text = f"pool {pool.name} contains {address}, an IP of node {node.metadata.name}"
-                yield Finding("LB008", text, advisory=True)  # The controller skips it.
+                yield Finding("LB008", text, advisory=True).seen_at(node.metadata.name, pool.name)  # The controller skips it.
         if not node.spec.pod_cidr:
             continue
         pod_cidr = ip_network(node.spec.pod_cidr, strict=False)
         for ip_range in pool.ranges:
             if ip_range.first in pod_cidr or pod_cidr.network_address in ip_range:
                 text = f"pool {pool.name} overlaps {pod_cidr}, the Pod CIDR of node {node.metadata.name}"
-                yield Finding("LB063", text, advisory=True)  # Many CNIs ignore spec.podCIDR.
+                # Many CNIs ignore spec.podCIDR.
+                yield Finding("LB063", text, advisory=True).seen_at(node.metadata.name, pool.name)
                 return
 
 
@@ -260,5 +261,5 @@ def check_maintenance(facts: Facts) -> CheckOutput:
         name = node.metadata.name
         annotations = node.metadata.annotations or {}
         if MAINTENANCE in annotations and name in excluded:
-            findings.append(Finding("LB171", f"node {name} is in maintenance", advisory=True))
+            findings.append(Finding("LB171", f"node {name} is in maintenance", advisory=True).seen_at(name, "maintenance"))
     return findings

@@ -6,13 +6,15 @@ a client is harmed or that the installation is broken. Any other finding is advi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from config.codes import CODES
 from lbctl.analysis import findings as general
 from lbctl.analysis.advice import fitted
 from lbctl.analysis.findings import Finding
+from lbctl.analysis.repeats import merged_by_severity
 from lbctl.facts.model import Facts
 
 CheckOutput = Iterable[Finding] | str | None
@@ -95,3 +97,23 @@ def run_check(check: Check, facts: Facts) -> CheckResult:
     if findings and check.title_with_findings:
         result = replace(result, title=check.title_with_findings)
     return replace(result, findings=failures, warnings=warnings)
+
+
+def without_repeats(results: Sequence[CheckResult]) -> list[CheckResult]:
+    """Return the results with all findings of a code merged under one check: the first that fails with it, or else warns of it."""
+    homes: dict[tuple[str, str], int] = {}
+    failures: defaultdict[int, list[Finding]] = defaultdict(list)
+    warnings: defaultdict[int, list[Finding]] = defaultdict(list)
+    for index, result in enumerate(results):
+        for finding in result.findings:
+            home = homes.setdefault((result.subject, finding.code), index)
+            failures[home].append(finding)
+    for index, result in enumerate(results):
+        for warning in result.warnings:
+            home = homes.setdefault((result.subject, warning.code), index)
+            warnings[home].append(warning)
+    regrouped = []
+    for index, result in enumerate(results):
+        its_failures, its_warnings = merged_by_severity(failures[index], warnings[index])
+        regrouped.append(replace(result, findings=its_failures, warnings=its_warnings))
+    return regrouped

@@ -21,7 +21,8 @@ def check_pods(facts: Facts) -> CheckOutput:
         "If it should announce, match the speaker DaemonSet's tolerations and nodeSelector to that node's taints and labels."
     )
     missing = (
-        Finding("LB054", f"node {node} has no speaker Pod", advice, advisory=True).on(node) for node in _without_speaker(facts)
+        Finding("LB054", f"node {node} has no speaker Pod", advice, advisory=True).on(node).seen_at(node, "no Pod")
+        for node in _without_speaker(facts)
     )
     return [*causes.pod_findings(facts), *missing]
 
@@ -97,7 +98,7 @@ def check_sessions(facts: Facts) -> CheckOutput:
 
 def check_watches(facts: Facts) -> CheckOutput:
     """Find daemons whose caches may be stale."""
-    findings = [Finding("LB052", text) for text in general.stale_caches(facts.statuses)]
+    findings = list(general.stale_cache_findings(facts.statuses))
     all_report = all(status.stale_views is not None for status in facts.statuses)
     if findings or (_all_queried(facts) and all_report):
         return findings

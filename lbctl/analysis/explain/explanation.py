@@ -130,6 +130,8 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
 
 def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail: str, facts: Facts) -> tuple[str, str]:
     """Return the most telling reason and its message. `reason` and `detail` are those of the layer 2 election."""
+    if reason == "NO_READY_ENDPOINT":  # For a Local Service, BGP would only say that one node has none.
+        return reason, detail
     if reason == "NO_MATCHING_ADVERTISEMENT":  # A BGPAdvertisement may still select it.
         predicted = bgp_reason.predicted(key, facts)
         if predicted is not None:
@@ -465,6 +467,10 @@ def _unannounced_findings(subject: Subject, reason: str, detail: str, facts: Fac
         findings = [finding for finding in by_address if finding is not None]
         if findings:
             return findings
+    if reason == SESSION_DOWN:
+        sessions = bgp_reason.sessions_down(subject.key, facts)
+        if sessions:
+            return sessions[:1]
     return [_finding_for(reason, detail)]
 
 

@@ -15,11 +15,12 @@ from config.codes import Symptom
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis.explain import ranking
+from lbctl.analysis.explain import impact, ranking
 from lbctl.analysis.explain.explanation import SHARES, Explanation, Step
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import compiled
+from lbctl.analysis.repeats import merged
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts
@@ -53,8 +54,6 @@ _HOP_OF_STEP: Final = {
     "terminating": ENDPOINTS,
     "Pending": ENDPOINTS,
 }
-_PING: Final = Step("ping", "not answered by default; test with a port of the Service", "worked out here")
-"""Many users take a working IP for dead because it does not answer ping."""
 
 
 class State(StrEnum):
@@ -82,9 +81,14 @@ class Hop:
     """The numbers and names in `text`, for programs."""
 
     @property
+    def label(self) -> str:
+        """Its name for people, who would take "proxy" for their ingress controller."""
+        return "forwarding" if self.name == PROXY else self.name
+
+    @property
     def lines(self) -> list[str]:
         """Its problems, and then what else is known."""
-        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in self.findings]
+        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(self.findings)]
         if self.text and not any(finding.text in self.text for finding in self.findings):
             lines.append(self.text)
         return lines
@@ -129,14 +133,12 @@ def follow(explanation: Explanation, facts: Facts) -> PacketPath:
     notes: dict[str, list[Step]] = {}
     remarks = []
     for step in explanation.chain:
-        if _is_evidence(step):
+        if _is_evidence(step) or _is_redundant_event(step, explanation):
             continue
         if step.what in _HOP_OF_STEP:
             notes.setdefault(_existing(_HOP_OF_STEP[step.what], names), []).append(step)
         else:
             remarks.append(step)
-    if explanation.announced and not explanation.broken:
-        remarks.append(_PING)
     hops = [_with_findings(hop, located.get(hop.name, ()), explanation) for hop in hops]
     hops = [replace(hop, notes=tuple(notes.get(hop.name, ()))) for hop in hops]
     status, summary = _summary(explanation, hops, remarks)
@@ -147,6 +149,14 @@ def _is_evidence(step: Step) -> bool:
     """Return whether the text of a hop has this fact already."""
     working_session = step.what == "BGP" and "; session" not in step.fact
     return working_session or step.what in {"address", "endpoints"}
+
+
+def _is_redundant_event(step: Step, explanation: Explanation) -> bool:
+    """Return whether a fact is an Event that only repeats what the hops say, or what they would have said earlier."""
+    if step.what != "last Event":
+        return False
+    problems = (*explanation.findings, *explanation.warnings)
+    return step.fact.startswith("notAnnounced:") or any(problem.text in step.fact for problem in problems)
 
 
 def _later_hops(explanation: Explanation, view: Service | None, facts: Facts) -> Iterator[Hop]:
@@ -334,22 +344,26 @@ def _summary(explanation: Explanation, hops: Sequence[Hop], remarks: Sequence[St
     """Return the status and its sentence. FAIL and UNKNOWN agree with the exit status, and OK needs every hop to pass."""
     names: dict[State, list[str]] = {}
     for hop in hops:
-        names.setdefault(hop.state, []).append(hop.name)
-    if any(step.what == "Warning" for step in remarks):
-        names.setdefault(State.WARN, []).append("the Service")
-    leads = {State.FAIL: "Fails at", State.WARN: "Warning about", State.NOT_TESTED: "Not tested:"}
-    sentences = [f"{lead} {join_limited(names[state], 6)}." for state, lead in leads.items() if state in names]
-    has_hint = any(hop.hint for hop in hops) or any(step.what == "hint" for step in remarks)
+        names.setdefault(hop.state, []).append(hop.label)
+    untested = join_limited(names.get(State.NOT_TESTED, []), 6)
+    has_hint = any(hop.hint for hop in hops)
+    has_warning = any(step.what == "Warning" for step in remarks)
+    works = explanation.as_intended and not explanation.broken
+    if works and not has_warning and names.keys() <= {State.OK, State.NOT_TESTED}:
+        if has_hint:
+            return "PARTIAL", f"Connections may fail. Not tested: {untested}. See the hint."
+        if untested:
+            return "PARTIAL", f"No fault found, but not tested: {untested}."
+        return "OK", f"Every hop passed. To test the path from outside, {_probe(explanation.service)}."
+    sentences = [impact.for_clients(explanation, a_hop_fails=State.FAIL in names)]
+    if State.FAIL in names:
+        sentences.append(f"Fails at {join_limited(names[State.FAIL], 6)}.")
+    elif untested:
+        sentences.append(f"Not tested: {untested}.")
+    if has_warning:
+        sentences.append("See the Service's Warning.")
     if has_hint:
         sentences.append("See the hint.")
-    if not sentences:
-        return "OK", f"Every hop passed. To test the path from outside, {_probe(explanation.service)}."
-    if explanation.as_intended and not explanation.broken:
-        if names.keys() == {State.OK}:
-            return "OK", "Every hop passed, but see the hint."
-        if not names.keys() <= {State.OK, State.NOT_TESTED}:
-            return "WARN", " ".join(sentences)
-        if has_hint:
-            return "PARTIAL", " ".join(sentences)
-        return "PARTIAL", f"No fault found, but not tested: {join_limited(names[State.NOT_TESTED], 6)}."
+    if works:
+        return "WARN", " ".join(sentences)
     return "FAIL" if explanation.certain else "UNKNOWN", " ".join(sentences)

@@ -63,11 +63,8 @@ def _hints(explanation: Explanation, facts: Facts) -> Iterator[Step]:
     annotations = view.metadata.annotations or {}
     for key, value in annotations.items():
         if _PROXY_PROTOCOL.search(key) and value.lower() not in {"", "false", "none"}:
-            fact = (
-                f"{key} asks another load balancer for the PROXY protocol. metallb-py adds no such header, so a server that "
-                "expects one accepts connections and then fails them. If yours does, turn that off in the server"
-            )
-            yield Step("hint", fact, "Service")
+            fact = f"{key} has no effect: metallb-py adds no PROXY protocol header"
+            yield Step("annotation", fact, "Service")
             return
 
 

@@ -104,7 +104,8 @@ def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
         if name not in nodes:
             continue
         if problems := node_health.problems(node):
-            yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {'; '.join(problems)}")
+            cause = "; ".join(problems)
+            yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {cause}").seen_at(name, cause)
 
 
 def _aggregation(subject: Subject, facts: Facts) -> Iterator[Cause]:

@@ -76,7 +76,8 @@ def drops(node: str, address: str, used: Interfaces, facts: Facts, *, from_subne
         if version == 4:
             example = min(used).replace(".", "/")  # That is how sysctl writes the dot in a VLAN's name.
             sysctl = f"net.ipv4.conf.{example}.forwarding"
-        return Finding("LB089", f"the kernel of node {node} does not forward packets for {address} to Pods: {sysctl} is 0")
+        text = f"the kernel of node {node} does not forward packets for {address} to Pods: {sysctl} is 0"
+        return Finding("LB089", text).seen_at(node, sysctl)
     if version != 4:
         return None  # IPv6 has no rp_filter.
     on_link = from_subnet or bool(_in_subnet(of_node(node, facts), address))

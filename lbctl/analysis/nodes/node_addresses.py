@@ -31,7 +31,7 @@ def problems(facts: Facts) -> Mapping[str, Finding]:
             advice = (
                 "Set the kubelet's --node-ip. With --cloud-provider=external, check that the cloud controller manager runs."
             )
-            findings[name] = Finding("LB134", f"node {name} has no InternalIP", advice).on(name)
+            findings[name] = Finding("LB134", f"node {name} has no InternalIP", advice).on(name).seen_at(name, "no InternalIP")
         else:
             addresses[name] = address
     return findings | _of_rarer_family(addresses) | _shared(addresses)

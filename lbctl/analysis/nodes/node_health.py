@@ -130,11 +130,13 @@ def findings(facts: Facts) -> Iterator[Finding]:
         for kind, impairment in _impairments(name, facts).items():
             code = "LB181" if kind == ImpairmentKind.SPEAKER_STARVED else "LB180"
             text = f"Node {name}: {impairment.detail}."
-            yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last)
+            yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last).seen_at(name, kind)
             if impairment.ranks_last:  # Name it only once.
                 failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
         if failed_checks:
-            yield _with_obstacle(Finding("LB075", f"Node {name} is unhealthy: {'; '.join(failed_checks)}."), name, facts)
+            cause = "; ".join(failed_checks)
+            finding = Finding("LB075", f"Node {name} is unhealthy: {cause}.").seen_at(name, cause)
+            yield _with_obstacle(finding, name, facts)
 
 
 def _with_obstacle(finding: Finding, name: str, facts: Facts) -> Finding:

@@ -90,7 +90,10 @@ def judge(service: Service, port: ServicePort, facts: Facts) -> PortResult:
         return PortResult(state, finding=_closed_finding(port, closed, all_closed=all_closed))
     unforwarded = _unforwarded(service, port, pods, facts)
     if evidence := _evidence(pods, accepted_from):
-        return PortResult(PortState.OPEN, evidence, hint=_forwarding_hint(port, unforwarded))
+        if unforwarded is not None:
+            other = f"{unforwarded.number}/{_OTHER_PROTOCOL[port.protocol]}"
+            evidence += f"; {unforwarded.pod} also declares {other}, which this IP does not forward"
+        return PortResult(PortState.OPEN, evidence)
     if unforwarded is not None and port.protocol == "TCP" and _is_undeclared(unforwarded):
         text = f"port {name} leads to {unforwarded.target}, but Pod {unforwarded.pod} declares only {unforwarded.number}/UDP"
         return PortResult(PortState.FAULTY, finding=Finding("LB067", text, _SET_PROTOCOL, port=name))
@@ -109,7 +112,7 @@ def _is_closed(pod: PodPort, *, refused_through_ip: bool) -> bool:
     if pod.on_localhost is Attempt.ACCEPTED:
         return refused_on_ip and refused_through_ip
     if pod.on_localhost is Attempt.REFUSED:
-        return refused_on_ip or refused_through_ip
+        return refused_on_ip or refused_through_ip or _is_undeclared(pod)
     return refused_on_ip and (refused_through_ip or _is_undeclared(pod))
 
 

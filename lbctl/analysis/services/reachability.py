@@ -24,7 +24,8 @@ def bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
     for node, status in sorted(facts.speakers.items()):
         for binding in status.bound_ips or ():
             if binding.service == key:
-                yield Finding("LB091", f"{binding.address} is configured on {binding.interface} of node {node}")
+                cause = f"{binding.address} is configured on {binding.interface}"
+                yield Finding("LB091", f"{cause} of node {node}").seen_at(node, cause)
 
 
 def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts: Facts) -> Iterator[tuple[Finding, bool]]:

@@ -85,6 +85,28 @@ def routed(*more, prefixes=(f"{ADDRESS}/32",), detail="", session=None, dual_sta
     return a_cluster(POOL, peer, an_advertisement("all", "BGPAdvertisement"), *BOTH, *more, statuses=statuses)
 
 
+NO_LOCAL = ("NO_LOCAL_ENDPOINT", "it has no ready endpoint there")
+
+
+def not_routed(on_n1, *more, election="NO_MATCHING_ADVERTISEMENT"):
+    """No node advertises a Local Service: n1 for this reason and detail, and the others for lack of an endpoint."""
+    statuses = []
+    for node in NODES:
+        reason, detail = on_n1 if node == "n1" else NO_LOCAL
+        section = bgp(node, UP, prefixes=())["bgp"]
+        section["services"]["default/web"]["router"] |= {"reason": reason, "detail": detail}
+        statuses.append(speaker(node, reason=election) | {"bgp": section})
+    advertisement = an_advertisement("all", "BGPAdvertisement")
+    return a_cluster(POOL, a_peer(), advertisement, a_service(**LOCAL), *more, statuses=tuple(statuses))
+
+
+def second_sharer(**spec):
+    """Another Service with the same sharing key has the pool's only IP."""
+    key = {"metallb.io/allow-shared-ip": "one"}
+    services = a_service("front", annotations=key), a_service(address="", annotations=key, **spec)
+    return a_cluster(a_pool("public", f"{ADDRESS}/32"), an_advertisement(), *services)
+
+
 def owner(*documents, winner="n1", nodes=NODES, owned=(ADDRESS,), detail="n1 is first", **fields):
     """One node announces the Service over layer 2, and has these fields in its /status."""
     statuses = {
@@ -237,7 +259,7 @@ FAULTY = {
     "a rejected status, without /status": Row("fail fail fail", "LB024 is forbidden", a_cluster(*LAYER2, a_service(address=""), event("Service", "default", "web", "StatusWriteFailed", "is forbidden"))),
     "a speaker's rejected write": Row("warn warn ok", "LB024 speaker on n1", owner(pending_requests={"l2_statuses": FORBIDDEN})),
     "Pod Security rejects the speakers": Row("fail fail fail", "LB056 privileged", a_cluster(*LAYER2, a_service(), endpoints(), a_pod("controller", "n1"), event("DaemonSet", HOME, "speaker", "FailedCreate", "violates PodSecurity")), NOBODY),
-    "the Pod's node has no speaker": Row("fail fail fail", "LB054 n3 has no speaker", a_cluster(*LAYER2, a_service(**LOCAL), pods("IPv4", "n3"), a_pod("controller", "n1"), a_pod("speaker", "n1")), NOBODY),
+    "the Pod's node has no speaker": Row("fail fail fail", "LB054 n3 has no speaker", a_cluster(*LAYER2, a_service(**LOCAL), pods("IPv4", "n3"), a_pod("controller", "n1"), a_pod("speaker", "n1"), a_pod("speaker", "n2")), NOBODY),
     "the announcing node lacks the port": Row("fail fail fail", "LB067 no endpoint on n1", owner(a_service(**LOCAL), pods("IPv4", "n1", ports=[]), pods("IPv4", "n2")), NO_ENDPOINT),
     "no IPv6 endpoint": Row("fail fail fail", "LB069 2001:db8::10", owner(dual(), pods("IPv4"), owned=(ADDRESS, SIX)), CLOSED),
     "no local IPv6 endpoint": Row("fail fail fail", "LB069 on n1", owner(dual(**LOCAL), pods("IPv4"), pods("IPv6", "n2"), owned=(ADDRESS, SIX)), CLOSED),
@@ -247,6 +269,13 @@ FAULTY = {
     "strict rp_filter beside the default route": Row("warn warn fail", "LB074 default route on wan", owner(interfaces={"eth0": ETH | {"rp_filter": 1}, "wan": ETH | {"default_routes": [4]}}), REMOTE | SILENT),
     "a speaker sees that strictARP is off": Row("warn fail fail", "LB060 strictARP is off on n1", owner(strict_arp_off=True), arp("mac-n1", "mac-n2")),
     "a second load balancer": Row("warn fail ok", "LB062 k3s", owner(a_foreign_pod("rancher/klipper-lb"))),
+    "a selector matches no Pod, with BGP and Local": Row("fail fail fail", "LB012 app=web", not_routed(NO_LOCAL, election="NO_READY_ENDPOINT"), NO_ROUTE),
+    "the Pod's node is excluded, with BGP": Row("fail fail fail", "LB031 has the label", not_routed(("NODE_EXCLUDED", "n1 has the label"), pods("IPv4", "n1")), NO_ROUTE),
+    "no BGPAdvertisement selects the Pod's node": Row("fail fail fail", "LB031 includes node n1", not_routed(("NO_MATCHING_BGP_ADVERTISEMENT", "none includes node n1"), pods("IPv4", "n1")), NO_ROUTE),
+    "a session's source is unknown to the router": Row("fail fail fail", "LB042 connects from 10.0.0.1", routed(a_service(), session=DOWN | {"source": "10.0.0.1"}), NO_ROUTE),
+    "sharers differ in their policy": Row("fail fail fail", "LB002 Cluster on both", second_sharer(ports=UDP, **LOCAL)),
+    "the same, with a requested IP": Row("fail fail fail", "LB006 Cluster on both", second_sharer(ports=UDP, loadBalancerIP=ADDRESS, **LOCAL)),
+    "sharers have the same port": Row("fail fail fail", "LB002 off port 80/TCP", second_sharer()),
     "no selector": Row("fail fail fail", "LB012 Provide an EndpointSlice", a_cluster(*LAYER2, a_service()), NOBODY),
     "no Pod matches": Row("fail fail fail", "LB012 app=web", a_cluster(*LAYER2, a_service(**LOCAL)), NOBODY),
     "a Pod is not ready": Row("fail fail fail", "LB012 describe pod web-n2", a_cluster(*LAYER2, a_service(**LOCAL), pods("IPv4", "n2", ready=False)), NOBODY),

@@ -173,10 +173,12 @@ def test_without_a_visible_cause_the_firewall_is_called_a_guess(facts: Facts, ca
     assert all("guess" in one["remedy"] and "7946" in one["remedy"] for one in guesses)
 
 
-def test_a_suspicion_is_no_failure() -> None:
-    views = (speaker("n1") | view("alive", "suspect"), speaker("n2") | view("alive", "alive"))
-    (result,) = (check for check in run_checks(cluster_with(statuses=views)) if check.claim == "speakers hear each other")
-    assert [finding for finding in result.findings if "n2" in finding.nodes] == []
+@pytest.mark.parametrize("silent", [frozenset(), frozenset({"n2"})], ids=["it answers lbctl", "it is too slow for lbctl"])
+def test_a_suspicion_is_no_failure(silent: frozenset[str]) -> None:
+    views = tuple(speaker(node) | view("alive", "suspect", "alive") for node in ("n1", "n3"))
+    facts = replace(cluster_with(statuses=views), silent=silent)
+    assert [finding for result in run_checks(facts) for finding in result.findings] == []
+    assert members.render(facts, "json") == 0
 
 
 def test_a_dead_node_does_not_hide_a_firewall_between_the_others() -> None:

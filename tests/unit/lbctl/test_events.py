@@ -93,7 +93,13 @@ def test_a_terminal_shows_ages_and_a_pipe_times(age_s, terminal, output, shown, 
 
 @pytest.mark.parametrize(
     ("flags", "namespaces"),
-    [("", {"default", "shop"}), ("-n shop", {"shop"}), ("-n shop -A", {"default", "shop"}), ("-n hop", set()), ("-n metallb-system", {"default", "shop"})],
+    [
+        ("", {"default", "shop"}),
+        ("-n shop", {"shop"}),
+        ("-n shop -A", {"default", "shop"}),
+        ("-n hop", set()),
+        ("-n metallb-system", {"default", "shop"}),
+    ],
 )
 def test_a_given_namespace_selects_its_events(flags, namespaces, capsys, monkeypatch):
     in_shop = assigned("n1", 5) | {"involvedObject": {"kind": "Service", "namespace": "shop", "name": "web"}}

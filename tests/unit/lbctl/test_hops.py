@@ -11,7 +11,7 @@ from lbctl.commands import explain
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.network_probes import conclude
 from tests.support.lbctl.clusters import ADDRESS, a_service
-from tests.unit.lbctl.situations import FAULTY, HEALTHY, UDP, from_node, owner, pods, routed
+from tests.unit.lbctl.situations import FAULTY, HEALTHY, UDP, event, from_node, owner, pods, routed
 
 ACCEPTED, REFUSED, FORBIDDEN, NO_RESULT = Attempt.ACCEPTED, Attempt.REFUSED, Attempt.FORBIDDEN, Attempt.NO_RESULT
 WEB = PodPort("80/TCP", "web-n1", 8080)
@@ -47,9 +47,38 @@ def test_the_summary_is_ok_only_if_every_hop_was_tested(run):
     assert (tested["status"], tested["hops"]["endpoints"]["ready"]) == ("OK", 2)
 
 
-def test_ping_is_mentioned_only_for_an_ip_that_seems_to_work(run):
-    assert "ping: not answered" in run(owner(), output="text")
-    assert "ping: " not in run(owner(), node=from_node("refused", "n1"), output="text")
+def test_a_healthy_result_has_only_its_hops_and_the_verdict(run):
+    pod = replace(WEB, declared=("8080/TCP", "8080/UDP"), on_ip=ACCEPTED)
+    *_, last_hop, verdict = run(owner(), pod, node=from_node("accepted", "n1"), output="text").splitlines()
+    assert last_hop.startswith("  port 80/TCP")
+    assert verdict.startswith("OK  Every hop passed.")
+
+
+@pytest.mark.parametrize(
+    ("name", "verdict"),
+    [
+        ("an IP of no pool", "Clients have no IP"),
+        ("no Pod matches", "Clients cannot connect"),
+        ("nothing listens", "Some or all connections fail"),
+        ("forwarding is off", "Connections may fail: IP forwarding is off."),
+        ("a speaker's rejected write", "No client is known to be affected"),
+    ],
+)
+def test_the_verdict_says_what_clients_get(run, name, verdict):
+    summary = run(FAULTY[name].facts, node=FAULTY[name].node)["summary"]
+    assert summary.startswith(verdict)
+    assert "proxy" not in summary
+
+
+@pytest.mark.parametrize(("reason", "is_shown"), [("notAnnounced", False), ("nodeAssigned", True)])
+def test_the_last_event_does_not_repeat_the_diagnosis(run, reason, is_shown):
+    facts = owner(event("Service", "default", "web", reason, "its note"))
+    assert ("its note" in run(facts, output="text")) == is_shown
+
+
+def test_a_wrong_target_port_is_named_with_bgp_too(run):
+    pod = replace(WEB, on_localhost=REFUSED, on_ip=NO_RESULT, declared=("80/TCP",))
+    assert run(routed(a_service()), pod)["findings"] == run(owner(), pod, node=from_node("refused", "n1"))["findings"] != []
 
 
 def test_bgp_has_routers_instead_of_a_node(run):
@@ -140,11 +169,11 @@ def test_an_undeclared_udp_port_is_a_hint(run):
     assert (result["status"], result["summary"].endswith("See the hint.")) == ("PARTIAL", True)
 
 
-def test_a_protocol_that_no_service_on_the_ip_forwards_is_a_hint(run):
+def test_a_protocol_that_no_service_on_the_ip_forwards_is_mentioned(run):
     pod = replace(WEB, declared=("8080/TCP", "8080/UDP"), on_ip=ACCEPTED)
-    assert "protocol: UDP" in run(owner(), pod)["hops"]["port 80/TCP"]["hint"]
+    assert "8080/UDP" in run(owner(), pod)["hops"]["port 80/TCP"]["detail"]
     shared = owner(a_service(), a_service("web-udp", ports=[{"port": 80, "protocol": "UDP"}]))
-    assert run(shared, pod)["hops"]["port 80/TCP"]["hint"] == ""
+    assert "UDP" not in run(shared, pod)["hops"]["port 80/TCP"]["detail"]
 
 
 def test_a_terminal_gets_80_columns_and_a_pipe_the_sentence(run, monkeypatch):

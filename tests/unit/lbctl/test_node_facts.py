@@ -278,9 +278,9 @@ def test_only_an_ip_that_came_from_a_pool_is_to_be_added_back(service, words, ca
 
 
 @pytest.mark.parametrize(("value", "hints"), [("true", 1), ("*", 1), ("false", 0)])
-def test_a_clouds_annotation_for_the_proxy_protocol_gets_a_hint(value, hints, capsys):
+def test_a_clouds_annotation_for_the_proxy_protocol_is_mentioned(value, hints, capsys):
     service = a_service(annotations={"load-balancer.hetzner.cloud/uses-proxyprotocol": value})
-    assert len(steps(owner(service), "hint", capsys)) == hints
+    assert len(steps(owner(service), "annotation", capsys)) == hints
 
 
 @pytest.mark.parametrize(
