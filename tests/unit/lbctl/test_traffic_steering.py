@@ -140,3 +140,9 @@ def test_explain_says_where_an_ingress_controllers_connections_are_redirected() 
         "n3 does not respond, so connections to its Pods of shop/web go to other Pods, from this Service's Pods on n1, n2"
     ]
     assert not list(steering.service_notes("default/other", [IP], ["n1"], cluster))
+
+
+def test_explain_says_why_a_pod_is_not_redirected() -> None:
+    report = {"redirected": {"from": ["default/ingress"], "skipped": {"shop/db": "it has a volume claim"}}}
+    (note,) = steering.service_notes("default/ingress", [IP], ["n1"], facts(n1=report))
+    assert "shop/db are not redirected (it has a volume claim)" in note

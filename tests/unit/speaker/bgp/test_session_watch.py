@@ -140,6 +140,7 @@ async def test_changed_cause_is_reported(tmp_path: Path, monkeypatch: pytest.Mon
             await until(lambda: len(recorder.heard) == 2, "it is told that the router sends no OPEN")
     assert "the router accepts the connection" in recorder.heard[1][1]
     assert stage.announcer.report().peers["one"].cause in recorder.heard[1][1]
+    assert stage.announcer.report().peers["one"].source == "127.0.0.1"
 
 
 async def test_concurrent_probes_are_limited(tmp_path: Path) -> None:
