@@ -52,6 +52,21 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
 
 
 @long
+def test_doctor_names_a_closed_target_port(cluster: Cluster) -> None:
+    cluster.start_bird(bfd_ms=1000)
+    cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
+    cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
+    create_service(cluster, "open", "routed")
+    create_service(cluster, "closed", "routed", ports=[{"port": 80, "targetPort": 8099}])
+
+    def closed_ports() -> list[str]:
+        return [line for line in cluster.lbctl("doctor").stdout.splitlines() if "LB067" in line]
+
+    (finding,) = wait_for(closed_ports, "the finding")
+    assert "default/closed: port 80/TCP leads to 8099/TCP, which is closed" in finding
+
+
+@long
 @recommended
 def test_gateway_annotation_returns_replies_of_a_routed_pool(cluster: Cluster) -> None:
     """The router is a stateful firewall on the nodes' second interface, and their default route leads elsewhere."""
