@@ -1,4 +1,4 @@
-"""What `lbctl explain` is asked about besides a Service: an IP, a node or an Ingress."""
+"""What `lbctl explain` and `probe` are asked about: a Service, an IP, a node, a URL, or an object that routes requests."""
 
 from __future__ import annotations
 
@@ -10,12 +10,8 @@ from typing import Final
 from config.text import TextError, quoted
 from config.values import parse_address
 from lbctl.analysis.services.announcements import service_report
-from lbctl.documents.trees import at, objects_at
 from lbctl.facts.model import Facts
 from lbctl.options import CommandError
-from metallb_py.kube.client import KubeClient
-from metallb_py.kube.errors import KubeError, NotFound
-from metallb_py.kube.resources import INGRESSES
 
 
 class Kind(StrEnum):
@@ -25,12 +21,18 @@ class Kind(StrEnum):
     IP = "ip"
     NODE = "node"
     INGRESS = "ingress"
+    GATEWAY = "gateway"
+    HTTP_ROUTE = "httproute"
+    URL = "url"
 
 
+ROUTING_KINDS: Final = {Kind.INGRESS: "Ingress", Kind.GATEWAY: "Gateway", Kind.HTTP_ROUTE: "HTTPRoute"}
 _SPELLINGS: Final = {
     **dict.fromkeys(("svc", "service", "services"), Kind.SERVICE),
     **dict.fromkeys(("no", "node", "nodes"), Kind.NODE),
     **dict.fromkeys(("ing", "ingress", "ingresses"), Kind.INGRESS),
+    **dict.fromkeys(("gtw", "gateway", "gateways"), Kind.GATEWAY),
+    **dict.fromkeys(("httproute", "httproutes"), Kind.HTTP_ROUTE),
 }
 """As in kubectl."""
 
@@ -59,8 +61,10 @@ def parse(word: str, name: str | None) -> Subject:
     """
     if name is not None:
         if word not in _SPELLINGS:
-            raise CommandError(f"cannot explain the kind {quoted(word)}; use svc NAME, node NAME or ingress NAME")
+            raise CommandError(f"cannot explain the kind {quoted(word)}; use svc NAME, or node, ingress, gateway or httproute")
         return Subject(_SPELLINGS[word], name)
+    if "://" in word:
+        return Subject(Kind.URL, word)
     with suppress(TextError):
         return Subject(Kind.IP, str(parse_address(word)))
     prefix, _, rest = word.partition("/")
@@ -68,19 +72,3 @@ def parse(word: str, name: str | None) -> Subject:
     if rest and kind is not Kind.SERVICE:
         return Subject(kind, rest, or_service=word)
     return Subject(Kind.SERVICE, word)
-
-
-async def ingress_addresses(client: KubeClient, namespace: str, name: str) -> list[str] | None:
-    """Return the IPs and host names in an Ingress's status; None if it does not exist.
-
-    Raises:
-        CommandError: it could not be read.
-    """
-    try:
-        ingress = await client.get(INGRESSES, name, namespace)
-    except NotFound:
-        return None
-    except KubeError as error:
-        raise CommandError(f"cannot read Ingress {namespace}/{name}: {error.message}") from error
-    entries = objects_at(ingress.document, "status.loadBalancer.ingress")
-    return [at(entry, "ip", "") or at(entry, "hostname", "") for entry in entries]

@@ -192,6 +192,12 @@ def _silence(number: int, seen: Observation, target: Target) -> Iterator[Finding
     if seen.route is not None and seen.path is Path.ROUTED:
         text += f" on the path through {seen.route.gateway or 'the tunnel'} on {seen.route.interface}"
     yield Finding("LB102", f"{seen.protocol} is answered, but {text}" if seen.replies else text, advice)
+    if target.owner and target.only_local and seen.path is Path.ROUTED:
+        advice = (
+            f"If the SYN arrives at another node than {target.owner}, delete the entry in the nodes' router, and let that "
+            "router accept unsolicited updates. With externalTrafficPolicy: Local, a node without a Pod drops the traffic."
+        )
+        yield Finding("LB101", f"the router may have a stale {seen.protocol} entry for {seen.address}", advice)
     if target.routers and seen.path is not Path.ON_LINK:
         yield _no_route("a router may lack the route", target)
     advice = "If the SYN arrives but no SYN-ACK leaves, check the NetworkPolicies, the node's firewall, kube-proxy and the CNI."

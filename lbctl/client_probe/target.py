@@ -60,6 +60,10 @@ class Target:
     nodes_by_mac: Mapping[str, str] = field(default_factory=dict)
     nodes_by_ip: Mapping[str, str] = field(default_factory=dict)
     all_macs_known: bool = False
+    unused: bool = False
+    """Whether it is known that no Service has the IP."""
+    only_local: bool = False
+    """Whether a Service has externalTrafficPolicy: Local, so that a node without its Pods drops the traffic."""
     findings: tuple[Finding, ...] = ()
     warnings: tuple[Finding, ...] = ()
     """With `findings`, what `lbctl explain` reports for its Services."""
@@ -140,6 +144,8 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
         nodes_by_mac=by_mac,
         nodes_by_ip=by_ip,
         all_macs_known=bool(node_names) and node_names <= set(by_mac.values()),
+        unused=facts.has_all_services and not explained,
+        only_local=any(view.spec.external_traffic_policy == "Local" for view, _ in ports),
         findings=tuple(filter(applies, findings)),
         warnings=tuple(filter(applies, warnings)),
         suspects=suspects,

@@ -53,7 +53,7 @@ def judge(seen: Observation, target: Target) -> Verdict:
 
 
 def _causes(seen: Observation, target: Target) -> Iterator[Finding]:
-    for step in (_route, _resolution, _stale_entry):
+    for step in (_route, _unused, _resolution, _stale_entry):
         findings = list(step(seen, target))
         yield from findings
         if not all(finding.advisory for finding in findings):
@@ -152,6 +152,17 @@ def _route(seen: Observation, target: Target) -> Iterator[Finding]:
         text = f"this machine has {seen.address} on {seen.route.interface}, so it connects to itself"
         yield Finding("LB071", text, "Remove the IP from this machine or from the pool.")
         yield from target.findings
+
+
+def _unused(seen: Observation, target: Target) -> Iterator[Finding]:
+    """An IP that no Service has needs no fault of the network to be dead. A router may translate one that is not on-link."""
+    answers = seen.replies or seen.answering_udp_ports or seen.outcomes & {Outcome.ACCEPTED, Outcome.REFUSED}
+    was_tried = seen.replies is not None or seen.ports
+    if target.unused and was_tried and not answers and str(seen.address) not in target.nodes_by_ip:
+        advice = "Use an IP from `lbctl services -A`."
+        if seen.path is not Path.ON_LINK:
+            advice += " If a router forwards this IP to one of those, probe that one, and then check the router."
+        yield Finding("LB070", f"nobody answers for {seen.address}, and no Service has that IP", advice)
 
 
 def _resolution(seen: Observation, target: Target) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""`lbctl explain SUBJECT`: explains a Service's external IP and announcement, an IP, a node, an Ingress or an error code."""
+"""`lbctl explain SUBJECT`: explains a Service's external IP and announcement, an IP, a node, a request or an error code."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ import asyncio
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import asdict, replace
 
 from config import codes
-from config.text import LINE_MAX, TextError, join_limited
+from config.text import LINE_MAX, join_limited
 from config.values import parse_address
 from lbctl import network_probes, subjects
 from lbctl.analysis.explain.explanation import Explanation, explain
@@ -20,12 +19,16 @@ from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import key_mismatches, result_data, stale_caches
 from lbctl.analysis.planners.prediction import predict
-from lbctl.commands import explain_node, hop_table, who
+from lbctl.analysis.requests import path as request_path
+from lbctl.commands import explain_node, explain_request, hop_table, who
 from lbctl.facts import collect, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names, credentials
+from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import report_progress
+from lbctl.route_lookup import Lookup
+from lbctl.routes import controllers
+from lbctl.routes.model import Survey
 from lbctl.subjects import Kind
 from metallb_py.kube.client import KubeClient
 
@@ -40,6 +43,9 @@ def service_key(name: str, namespace: str) -> str:
 
 def namespace_of(options: argparse.Namespace) -> str | None:
     """Return the namespace that the command line gives for its Service, in NAMESPACE/NAME or with -n."""
+    if "://" in options.service:
+        given: str | None = options.namespace
+        return given
     key = service_key(options.service, options.namespace or "")
     namespace, _, _ = key.partition("/")
     return namespace or None
@@ -72,7 +78,7 @@ def exit_status(explanation: Explanation) -> int:
     return EXIT_PROBLEM if explanation.certain else EXIT_ERROR
 
 
-def _data(explanation: Explanation, facts: Facts) -> object:
+def _data(explanation: Explanation, facts: Facts) -> dict[str, object]:
     path = follow(explanation, facts)
     return {
         **result_data(explanation),
@@ -109,7 +115,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     subject = parser.add_argument(
         "service",
         metavar="SUBJECT",
-        help="a Service (svc/NAME, svc NAME or NAMESPACE/NAME), an IP, node/NAME, ingress/NAME, or an error code such as LB012",
+        help="a Service (svc/NAME, svc NAME or NAMESPACE/NAME), an IP, node/NAME, ingress/NAME, gateway/NAME, "
+        "httproute/NAME, a URL, or an error code such as LB012",
     )
     complete_names(subject, "services", codes.CODES)
     name = parser.add_argument("name", help=argparse.SUPPRESS)
@@ -144,26 +151,18 @@ class _Inquiry:
     def __init__(self, options: argparse.Namespace) -> None:
         self._options = options
         self._subject = subjects.parse(options.service, options.name)
-        self._given_namespace: str | None = options.namespace
+        self._lookup = Lookup(self._subject, options, web_requests=True)
         self._probed: dict[str, Sequence[Cause]] = {}
-        self._ingress = ""
-        """The Ingress as namespace/name, once the API server was asked for it."""
-        self._ingress_addresses: list[str] | None = None
-        self._ingress_error = "reading an Ingress needs the API server; pass --kubeconfig, or name its controller's Service"
-        """Why the Ingress was not read."""
         if options.name is not None:
             options.service = options.name
         options.namespace = namespace_of(options)
 
     async def read_extra(self, client: KubeClient, facts: Facts) -> Facts:
         """Read what doctor reads, as far as the user may. All Pods are listed only for a Service that is in trouble."""
-        if self._subject.kind is Kind.INGRESS and not self._subject.is_service(facts):
-            namespace = self._given_namespace or credentials(self._options).namespace() or "default"
-            try:
-                self._ingress_addresses = await subjects.ingress_addresses(client, namespace, self._subject.name)
-                self._ingress = f"{namespace}/{self._subject.name}"
-            except CommandError as error:
-                self._ingress_error = str(error)
+        if self._subject.is_service(facts):
+            facts = await self._lookup.read_backend(client, facts, self._service_key())
+        else:
+            facts = await self._lookup.read(client, facts)
         in_trouble = False
         keys = self._keys(facts)
         facts = await self._test(client, facts, keys)
@@ -173,6 +172,8 @@ class _Inquiry:
             announced = about.layer2 or about.bgp
             has_warning = any(event.type == "Warning" for event in about.events)
             in_trouble = in_trouble or has_warning or not announced
+        if facts.environment is not None:
+            return facts
         with_environment = await environment.read(client, facts, with_pods=in_trouble)
         return replace(facts, environment=with_environment.environment)  # Without its read failures.
 
@@ -186,7 +187,7 @@ class _Inquiry:
         self._probed = {key: outcome.causes for key, outcome in outcomes.items()}
         return replace(
             facts,
-            pod_ports=dict(zip(keys, tried, strict=True)),
+            pod_ports={**facts.pod_ports, **dict(zip(keys, tried, strict=True))},
             connections={key: outcome.connections for key, outcome in outcomes.items()},
             uncontested=facts.uncontested.union(*(outcome.uncontested for outcome in outcomes.values())),
         )
@@ -194,70 +195,86 @@ class _Inquiry:
     def show(self, facts: Facts) -> int:
         """Print the explanation; return the exit status."""
         options = self._options
+        if self._lookup.survey is not None:
+            return self._show_request(facts, self._lookup.survey)
         if self._subject.is_service(facts):
             (key,) = self._keys(facts)
             return render(facts, options.service, options.namespace or "default", options.output, self._probed.get(key, ()))
         if self._subject.kind is Kind.NODE:
             return explain_node.render(facts, self._subject.name, options.output)
         if self._subject.kind is Kind.IP:
-            return self._show_services(facts, [])
-        if self._ingress:
-            return self._show_services(facts, [self._ingress_sentence()])
+            return self._show_ip(facts)
+        if self._lookup.not_found:
+            self._print_services(facts, [self._lookup.not_found], [])
+            return EXIT_PROBLEM
         if not self._subject.or_service:
-            raise CommandError(self._ingress_error)
+            raise CommandError(self._lookup.error)
         # A script that asks for NAMESPACE/NAME needs no access to Ingresses to learn that its Service is missing.
-        print(format_message(f"warning: {self._ingress_error}"), file=sys.stderr)
+        print(format_message(f"warning: {self._lookup.error}"), file=sys.stderr)
         return render(facts, self._subject.or_service, "", options.output)
 
-    def _ingress_sentence(self) -> str:
-        if self._ingress_addresses is None:
-            nor_service = f", nor Service {self._subject.or_service}" if self._subject.or_service else ""
-            return f"Ingress {self._ingress} not found{nor_service}; check the namespace (-n)."
-        if not self._ingress_addresses:
-            return (
-                f"Ingress {self._ingress} has no address: no ingress controller has published one. "
-                "Check its ingressClassName, and find the controller's Service with `lbctl services -A`."
-            )
-        return f"Ingress {self._ingress} has {', '.join(self._ingress_addresses)}."
-
-    def _usages(self, facts: Facts) -> list[who.AddressUsage]:
-        """Return what uses the IP, or each IP of the Ingress."""
-        texts = [self._subject.name] if self._subject.kind is Kind.IP else self._ingress_addresses or []
-        usages = []
-        for text in texts:
-            with suppress(TextError):  # A host name.
-                usages.append(who.look_up(parse_address(text), facts))
-        return usages
+    def _service_key(self) -> str:
+        return service_key(self._options.service, self._options.namespace or "default")
 
     def _keys(self, facts: Facts) -> list[str]:
+        """Return the Services whose external IPs are explained."""
+        survey = self._lookup.survey
+        if survey is not None:
+            keys: set[str] = set()
+            for entry in survey.entries:
+                keys.update(service.key for service in controllers.controller_of(entry, survey.routing, facts).services)
+                keys.update(service.key for address in entry.addresses for service in controllers.services_at(address, facts))
+            return sorted(keys)
         if self._subject.is_service(facts):
-            return [service_key(self._options.service, self._options.namespace or "default")]
-        return sorted({key for usage in self._usages(facts) for key in usage.services})
+            return [self._service_key()]
+        if self._subject.kind is Kind.IP:
+            return list(who.look_up(parse_address(self._subject.name), facts).services)
+        return []
 
-    def _show_services(self, facts: Facts, sentences: list[str]) -> int:
-        """Print the explanations of the Services that have the IPs, and what is known about IPs without one."""
-        usages = self._usages(facts)
-        without_service = [usage for usage in usages if not usage.services]
-        sentences += [sentence for usage in without_service for sentence in usage.sentences]
-        if self._ingress_addresses and not usages:
-            sentences.append("lbctl does not resolve host names; explain the IP or the ingress controller's Service.")
+    def _explained(self, facts: Facts, keys: Sequence[str]) -> list[Explanation]:
         prediction = predict(facts)
         explained = []
-        for key in self._keys(facts):
+        for key in keys:
             explanation = explain(key, facts, prediction)
             if explanation is not None:
                 explained.append(with_related(explanation, facts, self._probed.get(key, ())))
+        return explained
+
+    def _show_request(self, facts: Facts, survey: Survey) -> int:
+        """Print the path of a request. The JSON of a backend has the keys of any Service too."""
+        path = request_path.follow(survey, facts, self._probed)
+        backend = self._service_key() if self._subject.is_service(facts) else ""
+        sentence = explain_request.sentence(survey, backend)
+        output = self._options.output
+        if output in {"json", "yaml"}:
+            data = _data(self._explained(facts, [backend])[0], facts) if backend else {}
+            data["sentence"] = sentence
+            data["services"] = [_data(explanation, facts) for explanation in self._explained(facts, self._keys(facts))]
+            print(format_data(data | explain_request.data(path), output))
+        else:
+            for line in (sentence, *stale_caches(facts.statuses), *key_mismatches(facts.statuses)):
+                print(format_message(line))
+            explain_request.show(path, survey, wide=output == "wide")
+        return explain_request.EXIT[path.status]
+
+    def _show_ip(self, facts: Facts) -> int:
+        """Print the explanations of the Services that have the IP, or else what is known about it."""
+        usage = who.look_up(parse_address(self._subject.name), facts)
+        if not usage.services:
+            self._print_services(facts, usage.sentences, [])
+            return EXIT_PROBLEM if usage.known and not usage.node else EXIT_ERROR
+        explained = self._explained(facts, usage.services)
+        self._print_services(facts, [], explained)
+        statuses = {exit_status(explanation) for explanation in explained}
+        return EXIT_PROBLEM if EXIT_PROBLEM in statuses else max(statuses)
+
+    def _print_services(self, facts: Facts, sentences: Sequence[str], explained: Sequence[Explanation]) -> None:
         output = self._options.output
         if output in {"json", "yaml"}:
             services = [_data(explanation, facts) for explanation in explained]
             print(format_data({"sentence": " ".join(sentences), "services": services}, output))
-        else:
-            for sentence in sentences:
-                print(format_message(sentence))
-            for explanation in explained:
-                _print(explanation, facts, wide=output == "wide")
-        statuses = {exit_status(explanation) for explanation in explained}
-        statuses |= {EXIT_PROBLEM if usage.known and not usage.node else EXIT_ERROR for usage in without_service}
-        if not usages:
-            return EXIT_ERROR if self._ingress_addresses else EXIT_PROBLEM
-        return EXIT_PROBLEM if EXIT_PROBLEM in statuses else max(statuses)
+            return
+        for sentence in sentences:
+            print(format_message(sentence))
+        for explanation in explained:
+            _print(explanation, facts, wide=output == "wide")

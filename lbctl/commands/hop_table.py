@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from config.text import LINE_MAX, join_limited
@@ -19,14 +19,19 @@ _STATE_WIDTH: Final = max(map(len, State))
 def lines(path: PacketPath, *, wide: bool) -> Iterator[str]:
     """Yield the table of hops and the summary. With `wide`, each fact names its source."""
     width = max(len(hop.label) for hop in path.hops)
+    yield from rows(path.hops, path.remarks, width, wide=wide)
+    yield colour_status(format_message(f"{path.status}  {path.summary}"))
+
+
+def rows(hops: Sequence[Hop], remarks: Sequence[Step], width: int, *, wide: bool) -> Iterator[str]:
+    """Yield the table alone. `width` is that of the hops' names."""
     indent = " " * (2 + width + 2 + _STATE_WIDTH + 2)
-    for hop in path.hops:
+    for hop in hops:
         first, *others = [*hop.lines, *(_note(step, wide=wide) for step in hop.notes)] or [""]
         row = format_message(f"  {hop.label:{width}}  {hop.state:{_STATE_WIDTH}}  {first}", indent, LINE_MAX)
         yield row[: 2 + width] + colour_status(row[2 + width :])
         yield from (format_message(indent + text, indent, LINE_MAX) for text in others)
-    yield from (format_message(f"  {_note(step, wide=wide)}", "    ", LINE_MAX) for step in path.remarks)
-    yield colour_status(format_message(f"{path.status}  {path.summary}"))
+    yield from (format_message(f"  {_note(step, wide=wide)}", "    ", LINE_MAX) for step in remarks)
 
 
 def _note(step: Step, *, wide: bool) -> str:

@@ -1,4 +1,4 @@
-"""`lbctl probe svc/NAME|IP`: tests an external IP from the machine that it runs on (lbctl.client_probe)."""
+"""`lbctl probe SUBJECT`: tests an external IP or a URL from the machine that it runs on (lbctl.client_probe)."""
 
 from __future__ import annotations
 
@@ -7,18 +7,22 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import asdict, dataclass, replace
 from functools import partial
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from config import node_addresses
 from config.model import IPAddress
-from config.text import TextError, join_limited
+from config.text import LINE_MAX, TextError, join_limited
 from config.values import parse_address
+from lbctl import subjects
 from lbctl.analysis.explain.explanation import explain
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.findings import result_data
 from lbctl.analysis.planners.prediction import predict
+from lbctl.client_probe import request_probe
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import observe
 from lbctl.client_probe.target import Port, Target, target
@@ -31,15 +35,14 @@ from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names, duration_s
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
+from lbctl.route_lookup import Lookup
+from lbctl.routes.model import Survey
+from lbctl.subjects import Kind
 from metallb_py.kube.client import KubeClient
 
 TIMEOUT_S: Final = 4.0
 """A router reports a host as unreachable after 3 s."""
 TIMEOUT_MAX_S: Final = 60.0
-_NO_REQUEST: Final = (
-    "No request was sent over TCP. If requests fail, look at the server's log. One guess is that it expects the PROXY protocol, "
-    "which metallb-py does not add."
-)
 _EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "OK": EXIT_OK}
 """The exit status of each result, the worst first."""
 _UDP_WORDS: Final = {Outcome.ACCEPTED: "answered", Outcome.SILENT: "no reply"}
@@ -76,7 +79,11 @@ def _numbers(chosen: Sequence[_ChosenPort], protocol: str, of_service: Iterable[
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "probe svc/web")
-    subject = parser.add_argument("service", metavar="svc/NAME|IP", help="a Service (svc/NAME or NAMESPACE/NAME), or an IP")
+    subject = parser.add_argument(
+        "service",
+        metavar="SUBJECT",
+        help="a Service (svc/NAME or NAMESPACE/NAME), an IP, ingress/NAME, httproute/NAME or a URL",
+    )
     complete_names(subject, "services")
     parser.add_argument(
         "-p",
@@ -91,7 +98,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=duration_s,
         default=TIMEOUT_S,
         metavar="DURATION",
-        help=f"how long to wait for a connection (default: {TIMEOUT_S:g}s)",
+        help=f"how long to wait for a connection or a response (default: {TIMEOUT_S:g}s)",
     )
 
 
@@ -103,32 +110,46 @@ def run(
         raise CommandError("--port must be between 1 and 65535")
     if not 0 < options.timeout <= TIMEOUT_MAX_S:
         raise CommandError(f"--timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
-    address = _address(options.service)
+    subject = subjects.parse(options.service, None)
+    address = _address(options.service) if subject.kind in {Kind.IP, Kind.SERVICE} else None
     prober = _Prober(options, address, read, test)
+    report = None
     with progress("lbctl probe: reading the cluster") as update:
-        facts, unread = _read(options, address, read)
-        targets_or_verdict = prober.targets(facts)
-        results = []
-        if isinstance(targets_or_verdict, Verdict):
-            verdicts = [targets_or_verdict]
+        lookup = Lookup(subject, options, web_requests=False)
+        facts, unread = _read(options, lookup, read)
+        survey = _survey(lookup, facts)
+        if survey is not None:
+            update("lbctl probe: sending a request")
+            report, results = prober.request(survey, facts)
+            worst = report.verdict
+        elif lookup.not_found:
+            worst = Verdict("FAIL", lookup.not_found)
+            results = []
         else:
-            for expected in targets_or_verdict:
-                update(f"lbctl probe: probing {expected.address}")
-                results.append(prober.examine(expected))
-            verdicts = [result.verdict for result in results]
-    worst_first = list(_EXIT)
-    worst = min(verdicts, key=lambda verdict: worst_first.index(verdict.status))
+            worst, results = prober.examine_all(facts, update)
     if options.output in {"json", "yaml"}:
         probes = [_data(*result) for result in results]
-        print(format_data({**result_data(worst), "probes": probes, "cluster": facts.cluster, "unread": unread}, options.output))
+        data = {**result_data(worst), "probes": probes, "cluster": facts.cluster, "unread": unread}
+        if report is not None:
+            data["request"] = report.as_data()
+        print(format_data(data, options.output))
         return _EXIT[worst.status]
     for text in unread:
         print(format_message(f"not checked: cannot read {text}"))
-    if results:
-        _print_results(results)
-    else:
-        _print(worst, "")
+    _print_results(worst, results, report)
     return _EXIT[worst.status]
+
+
+def _survey(lookup: Lookup, facts: Facts) -> Survey | None:
+    """Return what is known about the request to send; None if the subject is no request."""
+    if lookup.url is not None:
+        return lookup.survey or Survey(url=lookup.url, resolved=lookup.resolved)
+    if lookup.survey is not None and lookup.subject.kind is Kind.GATEWAY:
+        raise CommandError("a Gateway has no request of its own; name httproute/NAME or a URL")
+    is_unread = lookup.survey is None and not lookup.not_found
+    if is_unread and lookup.subject.kind in subjects.ROUTING_KINDS and not lookup.subject.is_service(facts):
+        print(format_message(f"warning: {lookup.error}"), file=sys.stderr)
+    return lookup.survey
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +176,36 @@ class _Prober:
                 return next((candidate for candidate in fresh if candidate.address == before.address), before)
         return before
 
+    def request(self, survey: Survey, facts: Facts) -> tuple[request_probe.Report, list[_Result]]:
+        """Send one request. Its IP is probed only if that gets no connection."""
+        chosen = self.options.port
+        if len(chosen) > 1 or any(port.protocol != "TCP" for port in chosen):
+            raise CommandError("a request goes to one TCP port; pass --port at most once")
+        results = []
+
+        def examine(ip: str, port: int) -> Verdict:
+            address = ip_address(ip)
+            options = copy(self.options)
+            options.port = [_ChosenPort(port, "TCP")]
+            results.append(replace(self, options=options, address=address).examine(_of_address(address, facts)))
+            return results[-1].verdict
+
+        report = request_probe.run(survey, facts, chosen[0].number if chosen else None, self.options.timeout, examine)
+        return report, results
+
+    def examine_all(self, facts: Facts, update: Callable[[str], None]) -> tuple[Verdict, list[_Result]]:
+        """Probe each IP; return the worst verdict too."""
+        targets_or_verdict = self.targets(facts)
+        if isinstance(targets_or_verdict, Verdict):
+            return targets_or_verdict, []
+        results = []
+        for expected in targets_or_verdict:
+            update(f"lbctl probe: probing {expected.address}")
+            results.append(self.examine(expected))
+        worst_first = list(_EXIT)
+        worst = min(results, key=lambda result: worst_first.index(result.verdict.status))
+        return worst.verdict, results
+
     def examine(self, before: Target) -> _Result:
         """Probe one IP. After a bad result, read the cluster again: the IP may have moved."""
         ports = _numbers(self.options.port, "TCP", before.ports)
@@ -176,21 +227,25 @@ async def _read_causes(keys: Sequence[str], client: KubeClient, facts: Facts) ->
     return await environment.read(client, replace(facts, pod_ports=tried))
 
 
-def _print_results(results: Sequence[_Result]) -> None:
-    """Print the steps of all IPs, and then their verdicts."""
+def _print_results(worst: Verdict, results: Sequence[_Result], report: request_probe.Report | None) -> None:
+    """Print the steps of the request and of all IPs, and then the verdicts."""
+    if report is not None and report.survey.url is not None:
+        _print_steps(f"GET {report.survey.url}", report.steps())
     for seen, expected, verdict in results:
         services = ", ".join(expected.services) or "no known Service"
-        print(format_message(f"{expected.address} ({services})"))
-        steps = list(_steps(seen, expected))
-        steps += [("not checked", text) for text in verdict.skipped]
-        for what, text in steps:
-            print(format_message(f"  {what:14}  {text}", " " * 18))
-    for seen, _, verdict in results:
-        prefix = f"{seen.address}: " if len(results) > 1 else ""
-        _print(verdict, prefix)
-    all_accepted = all(seen.outcomes == {Outcome.ACCEPTED} and not verdict.findings for seen, _, verdict in results)
-    if all_accepted and sys.stdout.isatty():
-        print(format_message(_NO_REQUEST))
+        skipped = [("not checked", text) for text in verdict.skipped]
+        _print_steps(f"{expected.address} ({services})", [*_steps(seen, expected), *skipped])
+    if len(results) > 1:
+        for seen, _, verdict in results:
+            _print(verdict, f"{seen.address}: ")
+    else:
+        _print(worst, "")
+
+
+def _print_steps(title: str, steps: Iterable[tuple[str, str]]) -> None:
+    print(format_message(title))
+    for what, text in steps:
+        print(format_message(f"  {what:14}  {text}", " " * 18))
 
 
 def _address(text: str) -> IPAddress | None:
@@ -200,7 +255,9 @@ def _address(text: str) -> IPAddress | None:
     try:
         return _unicast(parse_address(text))
     except TextError as error:
-        raise CommandError(f"{error.message}; name svc/NAME or one IP, and ports with --port") from error
+        raise CommandError(
+            f"{error.message}; name svc/NAME or one IP, and ports with --port, or a URL with http:// or https://"
+        ) from error
 
 
 def _unicast(address: IPAddress) -> IPAddress:
@@ -210,13 +267,15 @@ def _unicast(address: IPAddress) -> IPAddress:
     return address
 
 
-def _read(options: argparse.Namespace, address: IPAddress | None, read: Callable[..., Facts]) -> tuple[Facts, list[str]]:
-    """Return the facts, and what could not be read. An IP can be probed without any."""
+def _read(options: argparse.Namespace, lookup: Lookup, read: Callable[..., Facts]) -> tuple[Facts, list[str]]:
+    """Return the facts, and what could not be read. An IP or a URL can be probed without any."""
     options.namespace = namespace_of(options)
     try:
-        facts = read(options)
+        facts = read(options, lookup.read)
     except CommandError as error:
-        if address is None:
+        if lookup.subject.kind in subjects.ROUTING_KINDS:
+            raise CommandError(f"the cluster is needed to look that up, so name a URL or an IP instead: {error}") from error
+        if lookup.subject.kind not in {Kind.IP, Kind.URL}:
             raise CommandError(
                 f"the cluster is needed to look up a Service, so name its IP and --port instead: {error}"
             ) from error
@@ -294,7 +353,7 @@ def _print(verdict: Verdict, prefix: str) -> None:
     print(colour_status(format_message(f"{verdict.status}  {prefix}{verdict.summary.rstrip('.')}.")))
     for finding in (*verdict.findings, *verdict.warnings):
         text = "" if finding.text in verdict.summary else f"{finding.text}. "
-        print(format_message(f"{finding.code}: {text}{finding.remedy}"))
+        print(format_message(f"{finding.code}: {text}{finding.remedy}", longest=LINE_MAX))
 
 
 def _data(seen: Observation, expected: Target, verdict: Verdict) -> object:

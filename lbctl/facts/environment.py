@@ -62,6 +62,7 @@ def parse_pod(pod: RawObject) -> PodInfo:
         mapped_ports=frozenset(mapped_ports),
         labels=pod.metadata.labels or {},
         arguments=tuple(arguments),
+        host_network=bool(host_network),
     )
 
 

@@ -153,6 +153,12 @@ class PodInfo:
     labels: Mapping[str, str] = field(default_factory=dict)
     arguments: tuple[str, ...] = ()
     """The `command` and `args` of its containers."""
+    host_network: bool = False
+
+    @property
+    def namespace(self) -> str:
+        """Its namespace."""
+        return self.key.partition("/")[0]
 
 
 @dataclass(frozen=True, slots=True, order=True)

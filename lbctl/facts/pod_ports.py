@@ -7,7 +7,7 @@ to the Pod's IP, as kube-proxy does, but sends `GET /`. So it is used only for w
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
@@ -43,16 +43,21 @@ class _Backend(NamedTuple):
     number: int
 
 
-async def read(client: KubeClient, facts: Facts, key: str, *, web_requests: bool = True) -> tuple[PodPort, ...]:
+async def read(
+    client: KubeClient, facts: Facts, key: str, used: Collection[int | str] = (), *, web_requests: bool = True
+) -> tuple[PodPort, ...]:
     """Return what the user may find out about the Pods' side of a Service's ports.
 
     Without `web_requests`, a web port too gets a request only if localhost has refused.
+    `used` has the numbers and names of a backend's ports. Otherwise all ports of an external IP are tried.
     """
     service = facts.service(key)
-    if service is None or not service.status.load_balancer.ingress:
+    if service is None or not (used or service.status.load_balancer.ingress):
         return ()
     namespace = service.metadata.namespace
     ports = service.spec.ports or ()
+    if used:
+        ports = tuple(port for port in ports if port.port in used or port.name in used)
     backends = [backend for port in ports[:PORTS_MAX] for backend in _sample(service, port, facts)]
     names = sorted({backend.pod for backend in backends})
     lists = await asyncio.gather(*(_declared(client, namespace, name) for name in names))

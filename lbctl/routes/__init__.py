@@ -1,1 +1,1 @@
-"""Follows a request through an Ingress or a Gateway to its backends. Only read.py and survey.py do I/O."""
+"""Ingresses, HTTPRoutes and Gateways: their model, how they are read, and which rule and controller take a request."""

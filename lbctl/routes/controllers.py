@@ -3,20 +3,162 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from lbctl.facts.model import Facts
-from lbctl.routes.model import Gateway, Ingress
-from metallb_py.kube.objects import Service
+from controller.gateways.ownership import gateway_of
+from lbctl.facts.model import Facts, PodInfo
+from lbctl.routes.model import Gateway, Ingress, Routing
+from metallb_py.kube.objects import Service, ServicePort
 
 WEB_PORTS: Final = frozenset({80, 443})
+_PRODUCTS: Final = {
+    "traefik": ("traefik",),
+    "nginx": ("ingress-nginx", "nginx-ingress"),
+    "haproxy": ("haproxy-ingress", "kubernetes-ingress"),
+    "kong": ("kong-proxy",),
+    "istio": ("istio-ingress",),
+}
+"""A word in the controller's name in a class, and the words by which its Services and Pods are known."""
+_SIDE_SERVICES: Final = ("admission", "backend", "dashboard", "metrics", "webhook", "auth")
+_INSTANCE: Final = "app.kubernetes.io/instance"
+
+
+@dataclass(frozen=True, slots=True)
+class Controller:
+    """What was found of a controller. `pods` is None if they could not be read, and `product` empty for an unknown one."""
+
+    services: tuple[Service, ...]
+    pods: tuple[PodInfo, ...] | None
+    product: str
+
+    def __str__(self) -> str:
+        return " and ".join(service.key for service in self.services)
+
+    @property
+    def addresses(self) -> list[str]:
+        """The external addresses of its Services."""
+        return [address for service in self.services for address in external_addresses(service)]
+
+    @property
+    def host_pods(self) -> list[PodInfo]:
+        """Its Pods that listen on their node's own IPs."""
+        return [pod for pod in self.pods or () if pod.host_network or pod.ports & WEB_PORTS]
+
+    @property
+    def log(self) -> str:
+        """Where its log is, for messages."""
+        if not self.pods:
+            return "the controller's log"
+        namespace, _, name = self.pods[0].key.partition("/")
+        return f"`kubectl logs -n {namespace} {name}`"
+
+    def listens_on(self, node: str, port: int) -> bool:
+        """Return whether a port of a node's own IPs may lead to it."""
+        node_ports = {entry.node_port for service in self.services for entry in service.spec.ports or ()}
+        return port in node_ports or any(pod.node == node for pod in self.host_pods)
+
+
+def controller_of(entry: Ingress | Gateway, routing: Routing, facts: Facts) -> Controller:
+    """Return the controller. No field links a class to a Service, so without an address this takes the only one that fits."""
+    product = _product(entry, routing)
+    services = published_services(entry, facts) or _linked_services(entry, routing, facts)
+    if not services:
+        services = _services_by_name(product, entry, routing, facts)
+    if facts.environment is None or facts.environment.pods is None:
+        return Controller(tuple(services), None, product)
+    pods = [pod for service in services for pod in pods_of(service, facts)]
+    if not services and entry.addresses:
+        on_hosts = [pod for pod in facts.environment.pods if pod.host_network or pod.ports & WEB_PORTS]
+        pods = [pod for pod in on_hosts if _runs(product, pod)] or [pod for pod in on_hosts if pod.ports & WEB_PORTS]
+    running = [name for name in _PRODUCTS if any(_runs(name, pod) for pod in pods)]
+    if running:
+        product = running[0]  # Traefik can serve the class of ingress-nginx.
+    elif routing.class_of(entry) is None:
+        product = ""
+    return Controller(tuple(services), tuple(pods), product)
+
+
+def _product(entry: Ingress | Gateway, routing: Routing) -> str:
+    known = routing.class_of(entry)
+    if known is not None:
+        name = known.controller
+    elif isinstance(entry, Ingress) and (entry.addresses or not entry.class_name):
+        name = entry.wanted_class or "traefik"  # Traefik takes Ingresses without a class.
+    else:
+        return ""
+    return next((product for product in _PRODUCTS if product in name), "")
+
+
+def _runs(product: str, pod: PodInfo) -> bool:
+    text = " ".join((*pod.images, *pod.arguments[:1]))
+    return any(word in text for word in _PRODUCTS.get(product, ()))
+
+
+def _linked_services(entry: Ingress | Gateway, routing: Routing, facts: Facts) -> list[Service]:
+    """Return the Services whose cluster IP is published, those made for a Gateway, or that of the class's other Ingresses."""
+    if internal := [service for service in facts.visible_services if set(service.cluster_ips) & set(entry.addresses)]:
+        return internal
+    if isinstance(entry, Gateway):
+        return [service for service in facts.visible_services if gateway_of(service.metadata) == entry.key]
+    if routing.class_of(entry) is None:
+        return []
+    siblings = [other for other in routing.ingresses if other.wanted_class == entry.wanted_class]
+    services = {service.key: service for other in siblings for service in published_services(other, facts)}
+    return list(services.values()) if len(services) == 1 else []
+
+
+def _services_by_name(product: str, entry: Ingress | Gateway, routing: Routing, facts: Facts) -> list[Service]:
+    if isinstance(entry, Gateway) and product != "traefik":  # The others create a Service for each Gateway.
+        return []
+    known = routing.class_of(entry)
+    instance = None if known is None else known.labels.get(_INSTANCE)
+    backends = {key for route in routing.routes for key in route.backend_services}
+    candidates = []
+    for service in facts.services or ():
+        name = service.metadata.name
+        selector = service.spec.selector or {}
+        names = " ".join((name, *selector.values()))
+        is_named = any(word in names for word in _PRODUCTS.get(product, ()))
+        is_entry = service.key not in backends and not any(word in name for word in _SIDE_SERVICES)
+        same_release = instance is None or selector.get(_INSTANCE, instance) == instance
+        if is_named and is_entry and same_release and tcp_ports(service) & WEB_PORTS:
+            candidates.append(service)
+    balanced = [service for service in candidates if service.spec.type == "LoadBalancer"]
+    candidates = balanced or candidates
+    return candidates if len(candidates) == 1 else []
+
+
+def pods_of(service: Service, facts: Facts) -> list[PodInfo]:
+    """Return the known Pods that a Service selects."""
+    selector = service.spec.selector
+    if not selector or facts.environment is None:
+        return []
+    neighbors = [pod for pod in facts.environment.pods or () if pod.namespace == service.metadata.namespace]
+    return [pod for pod in neighbors if selector.items() <= pod.labels.items()]
+
+
+def target_ports(service: Service, port: ServicePort, facts: Facts) -> set[int]:
+    """Return the ports of the endpoints behind a port of a Service."""
+    entries = [entry for endpoint_slice in facts.about(service.key).slices for entry in endpoint_slice.ports or ()]
+    return {entry.port for entry in entries if entry.port and (entry.name or "") == port.name}
+
+
+def ports_to(wanted: int | str, service: Service, facts: Facts) -> list[ServicePort]:
+    """Return the ports of a Service that are a port, or lead to it."""
+    ports = service.spec.ports or ()
+    return [port for port in ports if wanted in {port.port, port.target_port, *target_ports(service, port, facts)}]
+
+
+def services_at(address: str, facts: Facts) -> Sequence[Service]:
+    """Return the Services that have an external address."""
+    return _services_by_address(facts).get(address, ())
 
 
 def published_services(entry: Ingress | Gateway, facts: Facts) -> list[Service]:
     """Return the Services that have an address of an Ingress or Gateway. On a shared IP, those with its ports count."""
-    by_address = _services_by_address(facts)
-    services = {service.key: service for address in entry.addresses for service in by_address.get(address, ())}
+    services = {service.key: service for address in entry.addresses for service in services_at(address, facts)}
     ports = set(WEB_PORTS)
     if isinstance(entry, Gateway):
         ports.update(listener.port for listener in entry.listeners)

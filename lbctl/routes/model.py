@@ -8,7 +8,8 @@ from enum import Enum, auto
 from typing import Final, Generic, TypeVar
 
 from config.model import Selector
-from metallb_py.kube.objects import Condition
+from lbctl.routes.url import Url
+from metallb_py.kube.objects import Condition, RawObject
 
 T = TypeVar("T")
 CLASS_ANNOTATION: Final = "kubernetes.io/ingress.class"
@@ -192,6 +193,11 @@ class Routing:
     gateways: Listed[Gateway] = field(default_factory=Listed)
     gateway_classes: Listed[ControllerClass] = field(default_factory=Listed)
 
+    @property
+    def routes(self) -> tuple[Route, ...]:
+        """The Ingresses and HTTPRoutes."""
+        return (*self.ingresses, *self.http_routes)
+
     def gateway(self, parent: Parent) -> Gateway | None:
         """Return the Gateway that a route asks for."""
         if parent.kind != "Gateway":
@@ -207,3 +213,23 @@ class Routing:
         else:
             classes = [known for known in self.ingress_classes if known.is_default]
         return classes[0] if classes else None
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The objects on the path of the requests that the user asks about. `routes` have only the rules that take those."""
+
+    routing: Routing = field(default_factory=Routing)
+    entries: tuple[Ingress | Gateway, ...] = ()
+    routes: tuple[Route, ...] = ()
+    all_listeners: bool = False
+    """Whether it is about a whole Gateway."""
+    url: Url | None = None
+    resolved: tuple[str, ...] = ()
+    """The IPs of the URL's host on this machine."""
+    secrets: Mapping[str, bool | None] = field(default_factory=dict)
+    """Whether each TLS Secret exists; None if that is unknown."""
+    policies: Listed[RawObject] = field(default_factory=Listed)
+    grants: Listed[RawObject] = field(default_factory=Listed)
+    middlewares: frozenset[str] | None = None
+    """The keys of Traefik's Middlewares."""

@@ -95,6 +95,12 @@ class KubeClient(Transport):
         response = await self._call("GET", resource.path(namespace=namespace, name=name))
         return decode_object(resource, response)
 
+    async def metadata(self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
+        """Return one object with only its metadata."""
+        accept = f"{JSON};as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+        response = await self.call(Request("GET", resource.path(namespace=namespace, name=name), accept=accept), CALL_LIMIT_S)
+        return decode_object(resource, response)
+
     async def list(
         self, resource: Resource[T], *, namespace: str | None = None, label_selector: str = "", field_selector: str = ""
     ) -> tuple[list[T], str]:

@@ -72,6 +72,7 @@ class Request(msgspec.Struct, frozen=True):
     content_type: str = JSON
     follows_redirects: bool = True
     """False where the response comes from a Pod, which must not send us elsewhere with our credentials."""
+    accept: str = JSON
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -281,6 +282,7 @@ class Transport:
         access = self._current_access()
         headers = CIMultiDict(access.headers)
         headers["Content-Type"] = request.content_type
+        headers["Accept"] = request.accept
         if access.authorization:
             headers["Authorization"] = access.authorization
         self.requests += 1

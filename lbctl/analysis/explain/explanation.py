@@ -514,7 +514,7 @@ def _chain(
         steps.append(Step("address", address.detail, address.by))
     if view is not None:
         steps += _endpoint_steps(view, address, facts)
-    steps += _pending_steps(key, facts)
+    steps += pending_steps(key, facts)
     steps += _spec_steps(view)
     steps += _layer2_steps(key, announcing_nodes, facts)
     if view is not None:
@@ -540,7 +540,7 @@ def _endpoint_steps(view: objects.Service, address: _Allocation, facts: Facts) -
         yield Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice")
 
 
-def _pending_steps(key: str, facts: Facts) -> list[Step]:
+def pending_steps(key: str, facts: Facts) -> list[Step]:
     """Return each problem of the Pending Pods once."""
     pods_by_problem: dict[str, list[str]] = {}
     for pod in facts.pending_pods.get(key, ()):

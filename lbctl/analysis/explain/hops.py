@@ -173,7 +173,7 @@ def _later_hops(explanation: Explanation, view: Service | None, facts: Facts) ->
         yield Hop("ports", State.NOT_TESTED, "the Service could not be read", _read_more("Services"))
         return
     for port in view.spec.ports or ():
-        yield _port(view, port, facts)
+        yield port_hop(view, port, facts)
 
 
 def _hop_of(finding: Finding, view: Service | None, facts: Facts) -> str:
@@ -319,7 +319,8 @@ def _endpoints(explanation: Explanation, view: Service | None, facts: Facts) -> 
     return Hop(ENDPOINTS, state, text, data={"ready": ready})
 
 
-def _port(view: Service, port: ServicePort, facts: Facts) -> Hop:
+def port_hop(view: Service, port: ServicePort, facts: Facts) -> Hop:
+    """Return the hop from a port of a Service to its Pods, without findings."""
     name = pod_ports.name_of(port)
     result = pod_ports.judge(view, port, facts)
     tried = [pod for pod in facts.pod_ports.get(view.key, ()) if pod.port == name]

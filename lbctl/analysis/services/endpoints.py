@@ -124,7 +124,7 @@ def gaps(
                 in_all_families = all(port in family_ports for family_ports in unserved.values())
                 family = "" if in_all_families else f"IPv{address.version} "
                 nowhere = port in unserved_ports(service, address.version, None, facts)
-                finding = _port_finding(service, port, family, None if nowhere else node)
+                finding = port_finding(service, port, family, None if nowhere else node)
                 yield replace(finding, port=f"{port.port}/{port.protocol}"), len(ports) == port_count
 
 
@@ -144,7 +144,7 @@ def _gets_traffic(endpoint_slice: EndpointSlice, node: str | None) -> bool:
     return False
 
 
-def _port_finding(service: Service, port: ServicePort, family: str, node: str | None) -> Finding:
+def port_finding(service: Service, port: ServicePort, family: str, node: str | None) -> Finding:
     """Return the finding for a port without an endpoint; on `node` only, if one is given."""
     text = f"port {port.port}/{port.protocol} has no {family}endpoint"
     if node is not None:

@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 
 from lab.waiting import until
-from metallb_py.kube.resources import INGRESSES, L2_ADVERTISEMENTS, NAMESPACES, SERVICE_L2_STATUSES
+from metallb_py.kube.resources import ENDPOINT_SLICES, INGRESSES, L2_ADVERTISEMENTS, NAMESPACES, SECRETS, SERVICE_L2_STATUSES
 from tests.integration.lbctl.commands import lbctl
 from tests.integration.permissions import allow, create
 from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
@@ -62,21 +62,84 @@ async def test_every_verb_answers_from_the_api_server_alone(cluster: Cluster, ca
         assert said in " ".join(capsys.readouterr().out.split("\n  "))
 
 
-async def test_explain_follows_an_ingress_to_its_service(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    where = ("--kubeconfig", str(cluster.server.kubeconfig))
-    assert await lbctl(*where, "explain", "ingress/shop") == 1
-    assert "Ingress default/shop not found, nor Service ingress/shop" in capsys.readouterr().out
-    spec = {"defaultBackend": {"service": {"name": "shop", "port": {"number": 80}}}}
-    ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "shop"}, "spec": spec}
-    await cluster.client.create(INGRESSES, ingress, namespace="default")
-    assert await lbctl(*where, "explain", "ingress/shop") == 1
-    assert "Ingress default/shop has no address" in capsys.readouterr().out
-    status = {"loadBalancer": {"ingress": [{"ip": "192.168.20.20"}]}}
+async def publish(cluster: Cluster, ip: str) -> None:
+    status = {"loadBalancer": {"ingress": [{"ip": ip}]}}
     await cluster.client.patch(INGRESSES, "shop", {"status": status}, namespace="default", subresource="status")
-    assert await lbctl(*where, "explain", "ingress/shop") == 0
-    assert capsys.readouterr().out.startswith(f"Ingress default/shop has 192.168.20.20.\n{SENTENCE}")
-    assert await lbctl(*where, "explain", "ingress", "shop", "--as", "nobody") == 2
-    assert "cannot read Ingress default/shop" in capsys.readouterr().err
+
+
+async def serve(cluster: Cluster, service: str) -> None:
+    await cluster.endpoint(service, "n2")
+    await cluster.client.patch(ENDPOINT_SLICES, f"{service}-1", {"ports": [{"name": "http", "port": 80}]}, namespace="default")
+
+
+@pytest.fixture
+async def shop(cluster: Cluster, capsys: pytest.CaptureFixture[str]):
+    """Adds an Ingress behind the Service web. Runs lbctl, and returns its exit status and output."""
+    backend = {"service": {"name": "shop", "port": {"number": 80}}}
+    spec = {"defaultBackend": backend, "tls": [{"secretName": "shop-tls"}]}
+    await cluster.add(INGRESSES, "shop", {"namespace": "default"}, spec=spec)
+    await serve(cluster, "web")
+
+    async def run(line: str) -> tuple[int, str]:
+        capsys.readouterr()
+        status = await lbctl("--kubeconfig", str(cluster.server.kubeconfig), *line.split())
+        printed = capsys.readouterr()
+        return status, printed.out or printed.err
+
+    return run
+
+
+async def test_explain_follows_an_ingress_to_its_backend(cluster: Cluster, shop) -> None:
+    async def expect(line: str, status: int, said: str) -> None:
+        exit_status, output = await shop(line)
+        assert said in output
+        assert exit_status == status
+
+    for verb in ("explain", "probe"):
+        await expect(f"{verb} ingress/shpo", 1, "Ingress default/shpo not found, nor Service ingress/shpo")
+        await expect(f"{verb} httproute/shop -n team", 1, "HTTPRoute team/shop not found")
+    await expect("explain ingress/shop", 1, "Ingress default/shop has no address")
+    await expect("probe ingress/shop", 1, "no request was sent")
+    await publish(cluster, "192.168.20.20")
+    await expect("explain ingress/shop", 1, "Service default/shop does not exist")
+    await cluster.service("shop", type="ClusterIP")
+    for subject in ("ingress/shop", "svc/shop", "http://192.168.20.20/cart"):
+        await expect(f"explain {subject}", 1, "Fails at backend default/shop:80 (endpoints)")
+    await serve(cluster, "shop")
+    await expect("explain ingress/shop", 0, f"Ingress default/shop has 192.168.20.20.\n{SENTENCE}")
+    await expect("explain ingress/shop", 0, "Secret default/shop-tls does not exist")
+    await cluster.add(SECRETS, "shop-tls", {"namespace": "default"}, stringData={"tls.key": "private"})
+    await expect("explain ingress/shop", 0, "Secret default/shop-tls exists")
+    assert (await cluster.client.metadata(SECRETS, "shop-tls", "default")).data is None
+
+
+async def test_a_backend_keeps_the_json_keys_of_a_service_and_needs_no_external_ip(cluster: Cluster, shop) -> None:
+    await publish(cluster, "192.168.20.20")
+    await cluster.service("shop", type="ClusterIP")
+    await cluster.service("database", type="ClusterIP")
+    _, backend = await shop("explain svc/shop -o json")
+    _, other = await shop("explain svc/database -o json")
+    assert json.loads(backend).keys() >= json.loads(other).keys()
+    assert "LB018" in other
+    assert "LB018" not in backend
+
+
+async def test_the_hops_that_a_tenant_may_not_read_are_not_tested(cluster: Cluster, shop) -> None:
+    await publish(cluster, "192.168.20.21")
+    await cluster.service("shop", type="ClusterIP")
+    get_ingress = {"apiGroups": ["networking.k8s.io"], "resources": ["ingresses"], "verbs": ["get"]}
+    list_services = {"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}
+    await allow(cluster, "tenant", get_ingress, list_services, namespace="default")
+    status, output = await shop("explain ingress/shop --as tenant -o json")
+    states = {hop["hop"]: hop["state"] for hop in json.loads(output)["hops"]}
+    assert states == dict.fromkeys(("class", "rule", "Service"), "OK") | dict.fromkeys(
+        ("address", "TLS", "endpoints"), "not tested"
+    )
+    assert status == 2
+    assert (await shop("explain http://192.168.20.21/ --as tenant"))[0] == 2
+    status, output = await shop("explain ingress shop --as nobody")
+    assert "cannot read Ingress default/shop" in output
+    assert status == 2
 
 
 async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

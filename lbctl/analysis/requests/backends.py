@@ -1,0 +1,124 @@
+"""The hops from a rule to the Pods: the backend's Service, its endpoints, and their port."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from controller.gateways.ownership import GROUP
+from lbctl.analysis.explain.explanation import pending_steps
+from lbctl.analysis.explain.hops import ENDPOINTS, Hop, State, port_hop
+from lbctl.analysis.requests import controller_flags, policies
+from lbctl.analysis.requests.results import doubtful, failed, some, unread
+from lbctl.analysis.services import endpoints, pod_ports
+from lbctl.documents.trees import at, objects_at
+from lbctl.facts.model import Facts
+from lbctl.routes.controllers import Controller, ports_to
+from lbctl.routes.model import Backend, Ingress, Route, Survey
+from metallb_py.kube.objects import Service, ServicePort
+
+SERVICE: Final = "Service"
+_ACTION_PORT: Final = "use-annotation"
+"""The port of a backend that stands for an annotation, such as a redirect."""
+
+
+def follow(backend: Backend, route: Route, controllers: Sequence[Controller], survey: Survey, facts: Facts) -> Iterator[Hop]:
+    """Yield the hops of one backend."""
+    if backend.kind != "Service" or backend.port == _ACTION_PORT:
+        yield Hop("resource", State.NOT_TESTED, "only its controller knows what it is")
+        return
+    service = facts.service(backend.key)
+    if service is None:
+        yield _missing(backend, route, facts)
+        return
+    if service.metadata.namespace != route.namespace:
+        yield _grant(service, route, survey)
+    if service.spec.type == "ExternalName":
+        yield _external_name(route, controllers)
+        return
+    ports = [port for port in service.spec.ports or () if port.protocol == "TCP" and backend.port in {port.port, port.name}]
+    if not ports:
+        yield _missing_port(backend, service, controllers, facts)
+        return
+    yield Hop(SERVICE, State.OK, f"{service.spec.type}, with port {backend.port}")
+    yield from to_pods(service, ports, facts)
+    clients = [pod for controller in controllers for pod in controller.pods or ()]
+    if blocking := policies.blocking(clients, service, ports[0], survey.policies, facts):
+        yield doubtful(
+            "policy", "LB209", f"NetworkPolicy {some(blocking)} does not admit the controller's Pod {clients[0].key}"
+        )
+
+
+def to_pods(service: Service, ports: Sequence[ServicePort], facts: Facts) -> Iterator[Hop]:
+    """Yield the hops from some ports of a Service to its Pods."""
+    if not facts.has_read("slices", service.key):
+        yield unread(ENDPOINTS, "EndpointSlices")
+        return
+    data = {"ready": endpoints.ready_count(service.key, facts)}
+    if not endpoints.is_served(service, facts):
+        hop = failed(ENDPOINTS, "LB012", f"Service {service.key} has no ready endpoint", endpoints.advice(service, facts))
+        yield replace(hop, notes=tuple(pending_steps(service.key, facts)), data=data)
+        return
+    yield Hop(ENDPOINTS, State.OK, endpoints.summary(service, (), facts), data=data)
+    for port in ports:
+        yield _port(service, port, facts)
+
+
+def _port(service: Service, port: ServicePort, facts: Facts) -> Hop:
+    hop = replace(port_hop(service, port, facts), test="")
+    finding = pod_ports.judge(service, port, facts).finding
+    if port in endpoints.unserved_ports(service, None, None, facts):
+        finding = endpoints.port_finding(service, port, "", None)
+    if finding is None:
+        return hop
+    return replace(hop, state=State.FAIL, text="", findings=(finding,))
+
+
+def _missing(backend: Backend, route: Route, facts: Facts) -> Hop:
+    if not facts.has_read("services", backend.key):
+        return unread(SERVICE, "Services")
+    namespace, _, name = backend.key.partition("/")
+    text = f"Service {backend.key} does not exist"
+    neighbors = [service.metadata.name for service in facts.visible_services if service.metadata.namespace == namespace]
+    advice = f"Create it, or correct the name in {route}. Namespace {namespace} has: {some(neighbors)}."
+    if namesakes := [service.key for service in facts.visible_services if service.metadata.name == name]:
+        text += f", but {some(namesakes)} does"
+        advice = "If that one is meant, give the backendRef its namespace, and create a ReferenceGrant there."
+        if isinstance(route, Ingress):
+            advice = "An Ingress reaches only Services in its own namespace. Move it there, or create the Service here."
+    return failed(SERVICE, "LB204", text, advice)
+
+
+def _missing_port(backend: Backend, service: Service, controllers: Sequence[Controller], facts: Facts) -> Hop:
+    existing = some(f"{pod_ports.name_of(port)} {port.name}".strip() for port in service.spec.ports or ())
+    text = f"Service {service.key} has no TCP port {backend.port}; it has {existing}"
+    by_target = [port for port in ports_to(backend.port, service, facts) if port.protocol == "TCP"]
+    if not by_target:
+        return failed(SERVICE, "LB204", text, "Name one of the Service's TCP ports in the rule.")
+    advice = f"Name the Service's port {by_target[0].port} in the rule, and not its targetPort."
+    if any(controller.product == "nginx" for controller in controllers):
+        return Hop(SERVICE, State.NOT_TESTED, f"{text}, but ingress-nginx also accepts a targetPort", hint=advice)
+    return failed(SERVICE, "LB204", text, advice)
+
+
+def _external_name(route: Route, controllers: Sequence[Controller]) -> Hop:
+    if isinstance(route, Ingress) and any(map(controller_flags.refuses_external_names, controllers)):
+        advice = f"Start Traefik with --{controller_flags.EXTERNAL_NAMES}=true."
+        return failed(SERVICE, "LB206", "it is an ExternalName Service, which this Traefik does not allow", advice)
+    return Hop(SERVICE, State.NOT_TESTED, "an ExternalName, which the controller resolves itself")
+
+
+def _grant(service: Service, route: Route, survey: Survey) -> Hop:
+    namespace = service.metadata.namespace
+    source = {"group": GROUP, "kind": route.kind, "namespace": route.namespace}
+    for grant in survey.grants:
+        if grant.metadata.namespace != namespace or source not in objects_at(grant.document, "spec.from"):
+            continue
+        for target in objects_at(grant.document, "spec.to"):
+            if target.get("kind") == "Service" and at(target, "name", "") in {"", service.metadata.name}:
+                return Hop("grant", State.OK, f"ReferenceGrant {grant.key}")
+    if not survey.grants.complete:
+        return unread("grant", "ReferenceGrants")
+    text = f"no ReferenceGrant lets HTTPRoutes of namespace {route.namespace} use Service {service.key}"
+    return failed("grant", "LB205", text, f"Create one in namespace {namespace}.")

@@ -1,0 +1,116 @@
+"""What the command lines of ingress-nginx and Traefik say about an Ingress. Of other controllers nothing is claimed. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import pairwise
+from typing import Final
+
+from lbctl.analysis.findings import Finding
+from lbctl.facts.model import PodInfo
+from lbctl.routes.controllers import Controller
+from lbctl.routes.model import Gateway, Ingress, Survey
+
+_PROVIDER: Final = "providers.kubernetesingress"
+_TRAEFIK_PUBLISH: Final = f"{_PROVIDER}.ingressendpoint.publishedservice"
+_ROUTER: Final = "traefik.ingress.kubernetes.io/router"
+EXTERNAL_NAMES: Final = f"{_PROVIDER}.allowexternalnameservices"
+
+
+def _of_pod(pod: PodInfo) -> dict[str, str]:
+    flags = {}
+    for argument, following in pairwise((*pod.arguments, "-")):
+        name, equals, value = argument.partition("=")
+        if not equals:
+            value = "true" if following.startswith("-") else following
+        if name.startswith("-"):
+            flags[name.lstrip("-").lower()] = value.replace("$(POD_NAMESPACE)", pod.namespace)
+    return flags
+
+
+def _flags(controller: Controller) -> Mapping[str, str]:
+    """Return the controller's flags; none if its Pods differ, or if something else may override them."""
+    first, *others = [_of_pod(pod) for pod in controller.pods or ()] or [{}]
+    overridden = "configfile" in first or any(name.startswith(f"{_PROVIDER}nginx") for name in first)
+    if overridden or any(flags != first for flags in others):
+        return {}
+    return first
+
+
+def _values(text: str) -> list[str]:
+    """Split a list. With a variable in it, nothing is known."""
+    return [] if "$" in text else text.replace(",", " ").split()
+
+
+def _has_provider(flags: Mapping[str, str]) -> bool:
+    return flags.get(_PROVIDER) != "false" and any(name.startswith(_PROVIDER) for name in flags)
+
+
+def published_service(controller: Controller, entry: Ingress | Gateway) -> str:
+    """Return the Service whose address the controller writes to an Ingress; empty if that is unknown."""
+    flags = _flags(controller)
+    keys = _values(flags.get("publish-service") or flags.get(_TRAEFIK_PUBLISH, ""))
+    return keys[0] if keys and isinstance(entry, Ingress) else ""
+
+
+def publish_setting(controller: Controller, entry: Ingress | Gateway, service: str) -> str:
+    """Return the end of a sentence that says how the controller publishes a Service's address."""
+    is_traefik = controller.product == "traefik"
+    if isinstance(entry, Gateway):
+        return ", with --providers.kubernetesgateway.statusaddress.service.name and .namespace" if is_traefik else ""
+    if is_traefik:
+        return f", with --{_TRAEFIK_PUBLISH}={service}"
+    return f", as ingress-nginx does with --publish-service={service}"
+
+
+def refuses_external_names(controller: Controller) -> bool:
+    """Return whether the controller is a Traefik that ignores ExternalName Services, as it does by default."""
+    flags = _flags(controller)
+    return _has_provider(flags) and flags.get(EXTERNAL_NAMES, "false") == "false"
+
+
+def obstacles(controller: Controller, ingress: Ingress, survey: Survey) -> Iterator[Finding]:
+    """Yield the settings with which the controller ignores an Ingress."""
+    flags = _flags(controller)
+    for flag in ("watch-namespace", f"{_PROVIDER}.namespaces"):
+        watched = _values(flags.get(flag, ""))
+        if watched and ingress.namespace not in watched:
+            advice = f"Change its --{flag}, or move the Ingress."
+            yield Finding("LB206", f"the controller watches only namespace {', '.join(watched)}", advice)
+    if _has_provider(flags):
+        yield from _traefik_class(flags, ingress)
+        yield from _entry_points(flags, ingress)
+        yield from _middlewares(ingress, survey)
+    elif any(name.startswith("providers.") for name in flags) and not ingress.addresses:
+        yield Finding("LB206", "this Traefik reads no Ingresses", f"Start it with --{_PROVIDER}.")
+
+
+def _traefik_class(flags: Mapping[str, str], ingress: Ingress) -> Iterator[Finding]:
+    served = _values(flags.get(f"{_PROVIDER}.ingressclass", ""))
+    if served and ingress.wanted_class not in served and not ingress.addresses:
+        advice = f"Give the Ingress that class, or change --{_PROVIDER}.ingressclass."
+        yield Finding("LB206", f"this Traefik takes only Ingresses of class {served[0]}", advice)
+
+
+def _entry_points(flags: Mapping[str, str], ingress: Ingress) -> Iterator[Finding]:
+    existing = {name.split(".")[1] for name in flags if name.startswith("entrypoints.")}
+    wanted = _values(ingress.annotations.get(f"{_ROUTER}.entrypoints", "").lower())
+    if existing and wanted and {*existing, "traefik"}.isdisjoint(wanted):
+        text = f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}"
+        yield Finding("LB206", text, f"Correct the annotation {_ROUTER}.entrypoints.")
+
+
+def _middlewares(ingress: Ingress, survey: Survey) -> Iterator[Finding]:
+    if survey.middlewares is None:
+        return
+    existing = {_words(key) for key in survey.middlewares}
+    for reference in _values(ingress.annotations.get(f"{_ROUTER}.middlewares", "")):
+        name, _, provider = reference.partition("@")
+        if not provider or (provider == "kubernetescrd" and _words(name) not in existing):
+            advice = f"Create the Middleware, and write it as NAMESPACE-NAME@kubernetescrd in {_ROUTER}.middlewares."
+            yield Finding("LB206", f"Traefik has no middleware {reference}", advice)
+
+
+def _words(name: str) -> str:
+    """Return a name without punctuation, which Traefik rewrites."""
+    return "".join(filter(str.isalnum, name))

@@ -1,0 +1,203 @@
+"""Puts the hops of a request in order: its name, the controller's Service, the Ingress or Gateway, and each backend. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+from config.text import join_limited
+from lbctl.analysis.explain import hops as service_hops
+from lbctl.analysis.explain.explanation import Explanation, Step, explain
+from lbctl.analysis.explain.hops import Hop, State
+from lbctl.analysis.explain.related import with_related
+from lbctl.analysis.explain.service_causes import Cause
+from lbctl.analysis.findings import Finding
+from lbctl.analysis.planners.prediction import predict
+from lbctl.analysis.requests import addresses, backends, gateways, ingresses, rules
+from lbctl.facts.model import Facts
+from lbctl.routes.controllers import WEB_PORTS, Controller, controller_of, external_addresses, ports_to, tcp_ports
+from lbctl.routes.matching import entries_of
+from lbctl.routes.model import Gateway, HTTPRoute, Ingress, Named, Route, Survey
+from metallb_py.kube.objects import Service
+
+
+class Stage(Enum):
+    """How far a request has come."""
+
+    CONNECTION = auto()
+    ROUTING = auto()
+    BACKEND = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """The hops of one object. `explanation` is that of a LoadBalancer Service."""
+
+    stage: Stage
+    title: str
+    hops: tuple[Hop, ...]
+    remarks: tuple[Step, ...] = ()
+    explanation: Explanation | None = None
+
+    @property
+    def fails(self) -> bool:
+        """Whether a hop fails."""
+        return any(hop.state is State.FAIL for hop in self.hops)
+
+    @property
+    def findings(self) -> Iterator[Finding]:
+        """The findings of its hops. Those of a hop that does not fail are advisory."""
+        for hop in self.hops:
+            yield from (replace(finding, advisory=hop.state is not State.FAIL) for finding in hop.findings)
+
+
+@dataclass(frozen=True, slots=True)
+class RequestPath:
+    """All hops of a request, and the result: FAIL, UNKNOWN, WARN, or at best PARTIAL, because no request is sent."""
+
+    sections: tuple[Section, ...]
+    controllers: tuple[Controller, ...]
+    status: str
+    summary: str
+
+    @property
+    def hops(self) -> tuple[Hop, ...]:
+        """The hops of all sections."""
+        return tuple(hop for section in self.sections for hop in section.hops)
+
+    @property
+    def findings(self) -> list[Finding]:
+        """The findings of all sections."""
+        return [finding for section in self.sections for finding in section.findings]
+
+
+def follow(survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]] | None = None) -> RequestPath:
+    """Return the path of the surveyed requests. `probed` has the results of the speakers' probes, by Service."""
+    return _Walk(survey, facts, probed or {}).path()
+
+
+class _Walk:
+    """Builds the sections of one path."""
+
+    def __init__(self, survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]]) -> None:
+        self._survey = survey
+        self._facts = facts
+        self._probed = probed
+        self._controllers = {str(entry): controller_of(entry, survey.routing, facts) for entry in survey.entries}
+        services = {service.key: service for controller in self._controllers.values() for service in controller.services}
+        self._fronts = {key: self._front(service) for key, service in services.items()}
+
+    def path(self) -> RequestPath:
+        sections = [*self._url(), *self._fronts.values()]
+        sections += [self._gateway(entry) for entry in self._survey.entries if isinstance(entry, Gateway)]
+        for route in self._survey.routes:
+            sections += [section for section in self._route(route) if section not in sections]
+        return RequestPath(tuple(sections), tuple(self._controllers.values()), *_summary(sections))
+
+    def _url(self) -> Iterator[Section]:
+        survey = self._survey
+        if survey.url is None:
+            return
+        controllers = list(self._controllers.values())
+        hops = [addresses.name(survey.url, survey.resolved, controllers, self._facts)]
+        for controller in controllers:
+            hops += addresses.port(survey.url, survey.resolved, controller)
+        yield Section(Stage.CONNECTION, "the URL", tuple(hops))
+        if not survey.routes:
+            yield Section(Stage.ROUTING, "the routes", (rules.unmatched(survey.url, survey.routing),))
+
+    def _front(self, service: Service) -> Section:
+        """Return the hops of the controller's Service, without the ports that the request does not use."""
+        facts = self._facts
+        title = f"Service {service.key}"
+        used = self._used_ports(service)
+        explanation = explain(service.key, facts, predict(facts))
+        assert explanation is not None
+        served_by_others = explanation.reason == "OTHER_CLASS" and external_addresses(service)
+        if served_by_others or explanation.reason == "NOT_LOAD_BALANCER":
+            ip = Hop(service_hops.IP, State.NOT_TESTED, explanation.detail)
+            return Section(Stage.CONNECTION, title, (ip, *backends.to_pods(service, (), facts)))
+        explanation = with_related(explanation, facts, self._probed.get(service.key, ()))
+        path = service_hops.follow(explanation, facts)
+        hops = tuple(hop for hop in path.hops if "port" not in hop.data or hop.data["port"] in used)
+        return Section(Stage.CONNECTION, title, hops, path.remarks, explanation)
+
+    def _used_ports(self, service: Service) -> set[int]:
+        if self._survey.url is not None:
+            return {self._survey.url.port}
+        used: set[int] = set()
+        for entry in self._survey.entries:
+            if isinstance(entry, Ingress):
+                used |= WEB_PORTS if entry.certificates else {80}
+                continue
+            for listener in gateways.used_listeners(entry, self._survey):
+                used.update(port.port for port in ports_to(listener.port, service, self._facts))
+        return used if used & tcp_ports(service) else tcp_ports(service)
+
+    def _address(self, entry: Ingress | Gateway, earlier: Sequence[Hop]) -> Hop:
+        controller = self._controllers[str(entry)]
+        service_fails = any(self._fronts[service.key].fails for service in controller.services)
+        is_explained = service_fails or any(hop.state is State.FAIL for hop in earlier)
+        if not entry.addresses and is_explained:
+            return Hop(addresses.ADDRESS, State.NOT_TESTED, "none is published while another hop fails")
+        return addresses.address(entry, controller, self._facts)
+
+    def _gateway(self, gateway: Gateway) -> Section:
+        hops = [gateways.gateway_class(gateway, self._survey.routing)]
+        if hops[0].state is not State.FAIL:
+            hops += gateways.status(gateway, self._controllers[str(gateway)], self._survey, self._facts)
+        hops.append(self._address(gateway, hops))
+        if self._survey.all_listeners:
+            hops += gateways.routes(gateway, self._survey)
+        return self._section(gateway, hops)
+
+    def _route(self, route: Route) -> list[Section]:
+        survey = self._survey
+        controllers = [self._controllers[str(entry)] for entry in entries_of(route, survey.routing)]
+        behind = []
+        for backend in route.backends:
+            to_pods = backends.follow(backend, route, controllers, survey, self._facts)
+            behind.append(Section(Stage.BACKEND, f"backend {backend}", tuple(to_pods)))
+        hops = []
+        if isinstance(route, Ingress):
+            hops.append(ingresses.ingress_class(route, controllers[0], survey.routing))
+            hops += ingresses.settings(route, controllers[0], survey)
+            hops.append(self._address(route, hops))
+            hops += ingresses.certificates(route, survey)
+        elif isinstance(route, HTTPRoute):
+            hops += gateways.parents(route, survey, self._facts)
+            if self._has_all_rules(route) and not any(section.fails for section in behind):
+                hops += gateways.references(route)
+        hops += rules.rules(route, survey.routing)
+        return [self._section(route, hops), *behind]
+
+    def _has_all_rules(self, route: HTTPRoute) -> bool:
+        """A route's conditions do not say which of its rules they are about."""
+        originals = [original for original in self._survey.routing.http_routes if original.key == route.key]
+        return all(len(original.rules) == len(route.rules) and original.backends == route.backends for original in originals)
+
+    def _section(self, subject: Named, hops: Sequence[Hop]) -> Section:
+        """An Event outlives its cause, so a Warning is only quoted."""
+        events = [event for event in self._facts.visible_events if event.object == str(subject)]
+        warnings = [event for event in events[-1:] if event.type == "Warning"]
+        remarks = tuple(Step("last Event", f"{event.reason} at {event.at}: {event.note}", "Event") for event in warnings)
+        return Section(Stage.ROUTING, str(subject), tuple(hops), remarks)
+
+
+def _summary(sections: Sequence[Section]) -> tuple[str, str]:
+    places: dict[State, list[str]] = {state: [] for state in State}
+    for section in sections:
+        for hop in section.hops:
+            places[hop.state].append(f"{section.title} ({hop.label})")
+    if places[State.FAIL]:
+        return "FAIL", f"Fails at {join_limited(list(dict.fromkeys(places[State.FAIL])), 4)}."
+    hops = [hop for section in sections for hop in section.hops]
+    untested = list(dict.fromkeys(hop.label for hop in hops if hop.state is State.NOT_TESTED))
+    address_is_known = any(hop.name == addresses.ADDRESS and hop.state is not State.NOT_TESTED for hop in hops)
+    announcement_is_known = all(section.explanation.certain for section in sections if section.explanation is not None)
+    if not (address_is_known and announcement_is_known):
+        return "UNKNOWN", f"Cannot tell whether requests reach a controller. Not tested: {join_limited(untested, 6)}."
+    if places[State.WARN]:
+        return "WARN", f"Requests may fail at {join_limited(list(dict.fromkeys(places[State.WARN])), 4)}."
+    return "PARTIAL", f"No fault found, but not tested: {join_limited(['a request', *untested], 6)}."

@@ -1,0 +1,81 @@
+"""The hop at which the controller chooses a rule."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from difflib import get_close_matches
+from typing import Final
+
+from config.text import join_limited
+from lbctl.analysis.explain.hops import Hop, State
+from lbctl.analysis.requests.results import doubtful, failed, some, unread
+from lbctl.routes import matching
+from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule
+from lbctl.routes.url import Url, ip_of
+
+RULE: Final = "rule"
+_SPLITTING_ANNOTATIONS: Final = ("/canary", "/router.entrypoints", "/router.priority")
+"""With these, two Ingresses have the same host and path on purpose."""
+
+
+def rules(route: Route, routing: Routing) -> list[Hop]:
+    """Judge a route's rules. Those without a problem share one hop."""
+    if not route.rules:
+        return [Hop(RULE, State.NOT_TESTED, "it has no path with a backend", hint="In spec.rules, give the host `http.paths`.")]
+    hops = [_rule(route, rule, routing) for rule in route.rules]
+    passed = [hop.text for hop in hops if hop.state is State.OK]
+    others = [hop for hop in hops if hop.state is not State.OK]
+    return [Hop(RULE, State.OK, join_limited(passed, 8)), *others] if passed else others
+
+
+def _rule(route: Route, rule: Rule, routing: Routing) -> Hop:
+    if not rule.backends and rule.has_filters:
+        return Hop(RULE, State.OK, f"{rule} to a filter")
+    if not rule.backends:
+        return failed(RULE, "LB204", f"{rule} has no backend", "Give the rule a backendRef with a weight above 0.")
+    if "*" in rule.path and not matching.may_be_pattern(route, rule):
+        advice = f"Use the prefix {matching.literal_path(rule)}, which matches all paths below it."
+        return doubtful(RULE, "LB203", f"{rule} is compared literally, and not as a pattern", advice)
+    if isinstance(route, Ingress) and (rival := _rival(route, rule, routing)):
+        advice = "Only one of them gets the requests. Remove the other rule."
+        return doubtful(RULE, "LB203", f"{rival} sends {rule} to another backend", advice)
+    hop = Hop(RULE, State.OK, f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule} to {some(rule.backends)}")
+    if rule.conditional:
+        return replace(hop, text=f"{hop.text} (only with its method, headers or query)")
+    return hop
+
+
+def _rival(ingress: Ingress, rule: Rule, routing: Routing) -> Ingress | None:
+    """Return another Ingress of the same controller with the same host and path."""
+    if rule.match is PathMatch.DEFAULT:
+        return None
+    for other in routing.ingresses:
+        if other.key == ingress.key or other.wanted_class != ingress.wanted_class or other.addresses != ingress.addresses:
+            continue
+        if any(key.endswith(_SPLITTING_ANNOTATIONS) for key in (*ingress.annotations, *other.annotations)):
+            continue
+        for candidate in other.rules:
+            same_requests = (candidate.host, candidate.path, candidate.match) == (rule.host, rule.path, rule.match)
+            if same_requests and candidate.backends != rule.backends:
+                return other
+    return None
+
+
+def unmatched(url: Url, routing: Routing) -> Hop:
+    """Return the hop of a URL that no known rule takes."""
+    if not (routing.ingresses.complete and routing.http_routes.complete):
+        hop = unread(RULE, "the Ingresses and HTTPRoutes of all namespaces")
+        return replace(hop, text=f"no known rule matches, but {hop.text}")
+    paths = []
+    for route, rule in matching.rules_for_host(url.host, routing):
+        paths.append(f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule.path} in {route}")
+    if paths:
+        advice = "Add a rule for that path, or use a prefix that covers it."
+        return failed(RULE, "LB203", f"no rule for {url.host} matches the path {url.path}; there is {some(paths)}", advice)
+    hosts = sorted({rule.host for route in routing.routes for rule in route.rules} - {""})
+    text = f"no Ingress or HTTPRoute has a rule for the host {url.host}"
+    if hosts and ip_of(url.host):
+        return failed(RULE, "LB203", text, f"Rules match the name in the URL. Use one of these: {some(hosts)}.")
+    if similar := get_close_matches(url.host, hosts):
+        text += f"; there is {some(similar)}"
+    return failed(RULE, "LB203", text)

@@ -1,0 +1,168 @@
+"""Compares the answer to a request with what the cluster says about its path, and names the likely cause. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from http.client import responses
+from typing import Final
+
+from lbctl.analysis.findings import Finding, by_severity
+from lbctl.analysis.requests.path import RequestPath, Stage
+from lbctl.client_probe.request import Exchange, Phase
+from lbctl.client_probe.verdict import Verdict
+from lbctl.routes.model import Ingress, Survey
+from lbctl.routes.url import Url, ip_of
+
+_STATUS_ONLY: Final = frozenset({"LB201", "LB202"})
+"""Findings about the published address, which say nothing about a request that has reached the controller."""
+_WARNINGS_THAT_EXPLAIN: Final = {
+    404: {"LB200", "LB203", "LB204", "LB205"},
+    502: {"LB209"},
+    503: {"LB204", "LB209"},
+    504: {"LB209"},
+}
+_PROXY_PROTOCOL: Final = "the controller expects the PROXY protocol, which metallb-py does not add"
+_BACKEND_TLS: Final = "the controller and the backend disagree about HTTPS, or the backend's certificate is not trusted"
+_GUESSES: Final = {
+    400: f"plain HTTP reaches an HTTPS port of the controller or the backend, the application rejects the host, or {_PROXY_PROTOCOL}",
+    403: "an allow list rejects this client. With externalTrafficPolicy: Cluster, the controller sees a node's IP instead",
+    404: "the application lacks this path, which it gets unchanged without a rewrite, or the controller serves the rule only "
+    "on the other of HTTP and HTTPS",
+    500: f"the application fails, or {_BACKEND_TLS}",
+    502: f"the backend's port is closed or open only on localhost, a firewall between the nodes rejects it, or {_BACKEND_TLS}",
+    503: "the application is not ready, or the controller has rejected an annotation",
+    504: "the controller cannot reach the backend's Pods, because of the Pod network (CNI), a firewall between the nodes or a "
+    "NetworkPolicy, or the application is slow",
+}
+
+
+def outcome(exchange: Exchange) -> str:
+    """Return the status with its phrase, or why there is none."""
+    if exchange.status is None:
+        return exchange.error
+    text = f"{exchange.status} {responses.get(exchange.status, '')}".strip()
+    location = exchange.headers.get("location")
+    return f"{text}, to {location}" if location else text
+
+
+def unconnected(url: Url, survey: Survey, path: RequestPath, network: Verdict) -> Verdict:
+    """Return the verdict of a request without a connection. `network` is that of its IP and port."""
+    misdirected = [finding for finding in path.findings if finding.code in {"LB208", "LB211"}]
+    if not any(controller.addresses for controller in path.controllers) and survey.entries:
+        misdirected += [finding for finding in path.findings if finding.code in _STATUS_ONLY]
+    findings = tuple(misdirected) or network.findings
+    if not findings:
+        return replace(network, status="FAIL", summary=f"{url} got no connection. In a second test, {network.summary}")
+    return Verdict("FAIL", f"{url} gets no connection. Likely cause: {findings[0].text}", findings, (), network.skipped)
+
+
+def judge(url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, made_up: bool) -> Verdict:
+    """Return the verdict of a request that got a connection. `made_up` says that lbctl chose the URL."""
+    causes = list(_known_causes(exchange, survey, path))
+    unexplained = None
+    if all(cause.advisory for cause in causes):
+        unexplained = _unexplained(url, exchange, survey, path)
+    causes += _certificate(exchange, path)
+    if not survey.resolved:
+        advice = f"Point it at {exchange.address}, in DNS or in the hosts file."
+        causes.append(Finding("LB208", f"{url.host} does not resolve on this machine", advice, advisory=made_up))
+    findings, warnings = by_severity([unexplained, *causes] if unexplained else causes)
+    summary = f"{url} answers {outcome(exchange)}" if exchange.status else f"{url} fails: {exchange.error}"
+    if not findings:
+        return Verdict("WARN" if warnings else "OK", summary, (), warnings)
+    if findings[0] is unexplained:
+        may_be_normal = made_up and exchange.status == 404 and len(findings) == 1  # Many APIs have nothing at their root.
+        return Verdict("UNKNOWN" if may_be_normal else "FAIL", summary, findings, warnings)
+    link = ". Likely cause:" if _has_failed(exchange) else ", but"
+    return Verdict("FAIL", f"{summary}{link} {findings[0].text}", findings, warnings)
+
+
+def _has_failed(exchange: Exchange) -> bool:
+    return exchange.status is None or (exchange.status >= 400 and exchange.status not in {401, 405})
+
+
+def _symptom(exchange: Exchange) -> int:
+    """Return the status. A controller that waits longer than we do would answer 504."""
+    if exchange.timed_out and exchange.phase is Phase.RESPONSE:
+        return 504
+    return exchange.status or 0
+
+
+def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iterator[Finding]:
+    """Yield the cluster's findings. Only 2xx refutes one, because a redirect or a login may come before the backend."""
+    symptom = _symptom(exchange)
+    succeeded = 200 <= symptom < 300
+    if not survey.routes and symptom != 404:  # Another kind of route has taken it, or another server.
+        return
+    for section in path.sections:
+        for finding in section.findings:
+            if finding.code == "LB207":
+                continue  # The handshake has shown more.
+            if finding.code == "LB208":
+                is_cause = _has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
+            elif succeeded or exchange.phase is Phase.TLS or section.stage is Stage.CONNECTION or finding.code in _STATUS_ONLY:
+                is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"
+            else:
+                is_cause = not finding.advisory or finding.code in _WARNINGS_THAT_EXPLAIN.get(symptom, ())
+            yield replace(finding, advisory=not is_cause)
+
+
+def _certificate(exchange: Exchange, path: RequestPath) -> Iterator[Finding]:
+    problem = exchange.certificate_problem
+    missing_secrets = [replace(finding, advisory=False) for finding in path.findings if finding.code == "LB207"]
+    if exchange.only_untrusted:
+        advice = "For a private CA, name its certificate in SSL_CERT_FILE. Otherwise put the whole chain into the Secret."
+        yield Finding("LB207", f"this machine does not trust the certificate: {problem}", advice, advisory=True)
+    elif missing_secrets and (problem or exchange.phase is Phase.TLS):
+        yield from missing_secrets
+    elif problem:
+        yield Finding("LB207", f"clients reject the certificate: {problem}")
+
+
+def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath) -> Finding | None:
+    """Return a failure for which the cluster shows no cause, with what to look at."""
+    loops = exchange.headers.get("location") in {str(url), url.target} and "set-cookie" not in exchange.headers
+    if loops and 300 <= _symptom(exchange) < 400:
+        advice = "Usually something behind the end of TLS redirects to HTTPS. Turn that off, or let it trust X-Forwarded-Proto."
+        return Finding("LB210", "the URL redirects to itself", advice)
+    if not _has_failed(exchange):
+        return None
+    guess = _GUESSES.get(_symptom(exchange), "")
+    text = "the controller is reached, so it or the backend fails the request"
+    if exchange.phase is Phase.TLS:
+        text = "the TLS handshake fails"
+        guess = f"port {url.port} leads to a plain HTTP port, there is no certificate for the host, or {_PROXY_PROTOCOL}"
+        if exchange.timed_out:
+            guess = f"large packets are lost (MTU), or {_PROXY_PROTOCOL}"
+    elif not _symptom(exchange):
+        text = "the connection opens, but no HTTP response comes"
+        guess = f"port {url.port} leads to another protocol's port, or {_PROXY_PROTOCOL}"
+    elif not any(exchange.address in controller.addresses for controller in path.controllers):
+        text = f"the server at {exchange.address} fails the request"
+    sentences = [*_hints(survey, path), *_annotations(survey.entries, path)]
+    if exchange.status == 404 and ip_of(url.host) and not survey.routes:
+        guess = "the rules need a host name in the URL"
+    if guess:
+        sentences.append(f"Guesses: {guess}.")
+    log = path.controllers[0].log if path.controllers else "the server's log"
+    may_be_intended = 400 < _symptom(exchange) < 500 and exchange.status != 404
+    return Finding("LB210", text, " ".join((*sentences, f"See {log}.")), advisory=may_be_intended)
+
+
+def _hints(survey: Survey, path: RequestPath) -> list[str]:
+    """A name that does not resolve is a finding of its own."""
+    return [hop.hint for hop in path.hops if hop.hint and (survey.resolved or hop.name != "name")]
+
+
+def _annotations(entries: Sequence[object], path: RequestPath) -> Iterator[str]:
+    """Yield the annotations that change how an Ingress is served, or that are meant to."""
+    for entry, controller in zip(entries, path.controllers, strict=True):
+        if not isinstance(entry, Ingress):
+            continue
+        for key, value in entry.annotations.items():
+            if key.endswith(("/router.tls", "/router.entrypoints", "/rewrite-target", "/backend-protocol", "-source-range")):
+                is_foreign = (
+                    key.startswith("nginx.") and controller.product not in {"", "nginx"} and "nginx" not in entry.wanted_class
+                )
+                yield f"The Ingress has {key}: {value}{', which is for another controller' if is_foreign else ''}."

@@ -1,0 +1,63 @@
+"""Prints the path of a request, for `lbctl explain` of an Ingress, a Gateway, an HTTPRoute, a URL or a backend."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from config.text import LINE_MAX
+from lbctl.analysis.findings import by_severity
+from lbctl.analysis.requests.path import RequestPath
+from lbctl.analysis.requests.results import some
+from lbctl.commands import hop_table
+from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM
+from lbctl.output.formats import format_message
+from lbctl.output.terminal import colour_status
+from lbctl.routes.model import Survey
+
+EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "PARTIAL": EXIT_OK}
+
+
+def sentence(survey: Survey, backend: str = "") -> str:
+    """Return the first line, which says what is followed. `backend` is the Service that the user has named."""
+    if backend:
+        return f"{backend} is a backend of {some(survey.routes)}, and needs no external IP."
+    if survey.url is not None:
+        return f"{survey.url} belongs to {some(survey.routes) if survey.routes else 'no known route'}."
+    sentences = [f"{entry} has {', '.join(entry.addresses) or 'no address'}." for entry in survey.entries]
+    return " ".join(sentences) or f"{some(survey.routes)} has no known Gateway."
+
+
+def data(path: RequestPath) -> dict[str, object]:
+    """Return the path for JSON and YAML output."""
+    findings, warnings = by_severity(path.findings)
+    return {
+        "status": path.status,
+        "summary": path.summary,
+        "hops": [{"of": section.title, **hop.as_data()} for section in path.sections for hop in section.hops],
+        "findings": [finding.as_data() for finding in findings],
+        "warnings": [warning.as_data() for warning in warnings],
+    }
+
+
+def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
+    """Print the hops, the result and the remedies. A pipe gets each Service's whole sentence, which scripts may parse."""
+    width = max(len(hop.label) for hop in path.hops)
+    for section in path.sections:
+        title = section.title[0].upper() + section.title[1:]
+        if section.explanation is not None and not sys.stdout.isatty():
+            title = section.explanation.sentence
+        print(format_message(title, longest=LINE_MAX))
+        for line in hop_table.rows(section.hops, section.remarks, width, wide=wide):
+            print(line)
+    print(colour_status(format_message(f"{path.status}  {path.summary}")))
+    for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in path.findings):
+        print(format_message(f"{code}: {remedy}", longest=LINE_MAX))
+    if path.status == "FAIL":
+        return
+    for line in hop_table.advice(path.hops):
+        print(line)
+    if survey.routes:
+        route = survey.routes[0]
+        subject = f"'{survey.url}'" if survey.url else f"{route.kind.lower()}/{route.name} -n {route.namespace}"
+        print(format_message(f"To test a request: run `lbctl probe {subject}` on a client."))

@@ -1,0 +1,73 @@
+"""Turns the subject of `explain` or `probe` into a survey, and remembers why there is none."""
+
+from __future__ import annotations
+
+import argparse
+
+from lbctl.client_probe.request import resolve
+from lbctl.facts.model import Facts
+from lbctl.options import CommandError, credentials
+from lbctl.routes import survey
+from lbctl.routes.model import Survey
+from lbctl.routes.url import parse_url
+from lbctl.subjects import ROUTING_KINDS, Kind, Subject
+from metallb_py.kube.client import KubeClient
+
+
+class Lookup:
+    """Looks up a URL, an Ingress, a Gateway, an HTTPRoute or the routes to a Service.
+
+    Create it before anything replaces the namespace in the options. `web_requests` is that of pod_ports.read.
+    """
+
+    def __init__(self, subject: Subject, options: argparse.Namespace, *, web_requests: bool) -> None:
+        self._web_requests = web_requests
+        self.subject = subject
+        self._options = options
+        self._namespace: str | None = options.namespace
+        self.url = parse_url(subject.name) if subject.kind is Kind.URL else None
+        self.resolved = () if self.url is None else resolve(self.url.host)
+        self.survey: Survey | None = None
+        self.not_found = ""
+        """A sentence, if the object is known not to exist."""
+        self.error = "following a request needs the API server; pass --kubeconfig, or name the ingress controller's Service"
+        """Why there is neither a survey nor that sentence."""
+
+    async def read(self, client: KubeClient, facts: Facts) -> Facts:
+        """Look up a subject that is no Service; return the facts with what its path needs."""
+        names_object = self.subject.kind in ROUTING_KINDS and not self.subject.is_service(facts)
+        if self.url is None and not names_object:
+            return facts
+        namespace = self._namespace or credentials(self._options).namespace() or "default"
+        if self.url is not None:
+            self.survey = await survey.of_url(client, namespace, self.url, self.resolved)
+        else:
+            given_namespace, _, name = self.subject.name.rpartition("/")
+            namespace = given_namespace or namespace
+            await self._read_object(client, namespace, name)
+        return await self._complete(client, facts, namespace)
+
+    async def read_backend(self, client: KubeClient, facts: Facts, key: str) -> Facts:
+        """Look up the routes to a Service, unless it is a LoadBalancer itself."""
+        service = facts.service(key)
+        if service is None or service.spec.type == "LoadBalancer":
+            return facts
+        self.survey = await survey.of_backend(client, service.metadata.namespace, key)
+        return await self._complete(client, facts, service.metadata.namespace)
+
+    async def _read_object(self, client: KubeClient, namespace: str, name: str) -> None:
+        kind = ROUTING_KINDS[self.subject.kind]
+        try:
+            self.survey = await survey.of_object(client, kind, namespace, name)
+        except CommandError as error:
+            self.error = str(error)
+            return
+        if self.survey is None:
+            nor_service = f", nor Service {self.subject.or_service}" if self.subject.or_service else ""
+            self.not_found = f"{kind} {namespace}/{name} not found{nor_service}; check the namespace (-n)."
+
+    async def _complete(self, client: KubeClient, facts: Facts, namespace: str) -> Facts:
+        if self.survey is None:
+            return facts
+        self.survey = await survey.with_references(client, self.survey, namespace)
+        return await survey.with_backends(client, facts, self.survey, namespace, web_requests=self._web_requests)

@@ -1,0 +1,125 @@
+"""Reads what the path of a request depends on, beside the facts of every subcommand."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from controller.gateways.observe import GATEWAYS
+from controller.gateways.ownership import GROUP
+from lbctl.facts import api, environment, pending_pods, pod_ports
+from lbctl.facts.model import Facts
+from lbctl.options import CommandError
+from lbctl.routes import matching, parse, read
+from lbctl.routes.model import Gateway, Ingress, Route, Routing, Survey
+from lbctl.routes.url import Url
+from metallb_py.kube.client import KubeClient
+from metallb_py.kube.errors import KubeError, NotFound
+from metallb_py.kube.objects import RawObject
+from metallb_py.kube.resources import INGRESSES, NETWORK_POLICIES, SECRETS, Resource
+
+BACKENDS_MAX: Final = 10
+"""For how many backends the Pods are tried."""
+REFERENCE_GRANTS: Final = Resource(GROUP, "v1beta1", "referencegrants", "ReferenceGrant", RawObject)
+MIDDLEWARES: Final = tuple(
+    Resource(group, "v1alpha1", "middlewares", "Middleware", RawObject) for group in ("traefik.io", "traefik.containo.us")
+)
+_KINDS: Final[Mapping[str, tuple[Resource[RawObject], Callable[[RawObject], Route | Gateway]]]] = {
+    "Ingress": (INGRESSES, parse.ingress),
+    "Gateway": (GATEWAYS, parse.gateway),
+    "HTTPRoute": (read.HTTP_ROUTES, parse.http_route),
+}
+
+
+async def of_object(client: KubeClient, kind: str, namespace: str, name: str) -> Survey | None:
+    """Return the survey of an Ingress, a Gateway or an HTTPRoute; None if it does not exist.
+
+    Raises:
+        CommandError: it could not be read.
+    """
+    resource, reduce = _KINDS[kind]
+    try:
+        subject = reduce(await client.get(resource, name, namespace))
+    except NotFound:
+        return None
+    except KubeError as error:
+        raise CommandError(f"cannot read {resource.kind} {namespace}/{name}: {error.message}") from error
+    routing = await read.routing(client, namespace)
+    if isinstance(subject, Route):
+        return of_routes(routing, subject)
+    routes = []
+    for route in routing.http_routes:
+        parents = tuple(parent for parent in route.parents if parent.key == subject.key and parent.kind == subject.kind)
+        if parents:
+            routes.append(replace(route, parents=parents))
+    return Survey(routing, (subject,), tuple(routes), all_listeners=True)
+
+
+async def of_url(client: KubeClient, namespace: str, url: Url, resolved: tuple[str, ...]) -> Survey:
+    """Return the survey of a URL whose host has these IPs."""
+    routing = await read.routing(client, namespace)
+    route = matching.route_for(url, resolved, routing)
+    survey = Survey(routing) if route is None else of_routes(routing, route)
+    return replace(survey, url=url, resolved=resolved)
+
+
+async def of_backend(client: KubeClient, namespace: str, service: str) -> Survey | None:
+    """Return the survey of the routes to a Service; None if there are none."""
+    routing = await read.routing(client, namespace)
+    routes = list(matching.routes_to(service, routing))
+    return of_routes(routing, *routes) if routes else None
+
+
+def of_routes(routing: Routing, *routes: Route) -> Survey:
+    """Return the survey of some routes."""
+    entries = {str(entry): entry for route in routes for entry in matching.entries_of(route, routing)}
+    return Survey(routing, tuple(entries.values()), routes)
+
+
+async def with_references(client: KubeClient, survey: Survey, namespace: str) -> Survey:
+    """Return the survey with the objects that can keep a request from a backend."""
+    secrets = {}
+    for ingress in survey.routes:
+        if isinstance(ingress, Ingress):
+            for key in {certificate.secret for certificate in ingress.certificates} - {""}:
+                secrets[key] = await _secret_exists(client, key)
+    policies, grants, *middlewares = await asyncio.gather(
+        *(read.listed(client, kind, lambda raw: raw, namespace) for kind in (NETWORK_POLICIES, REFERENCE_GRANTS, *MIDDLEWARES))
+    )
+    survey = replace(survey, secrets=secrets, policies=policies, grants=grants)
+    if not all(listing.complete for listing in middlewares):
+        return survey
+    return replace(survey, middlewares=frozenset(raw.key for listing in middlewares for raw in listing))
+
+
+async def _secret_exists(client: KubeClient, key: str) -> bool | None:
+    namespace, _, name = key.partition("/")
+    try:
+        await client.metadata(SECRETS, name, namespace)
+    except NotFound:
+        return False
+    except KubeError:
+        return None
+    return True
+
+
+async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namespace: str, *, web_requests: bool) -> Facts:
+    """Return the facts with all Pods, and with what the backends' Pods answer on the ports that the routes use."""
+    if facts.services is None and facts.partial.name != namespace:  # ingress/shop was first taken for NAMESPACE/NAME.
+        again = await api.read(client, lb_namespace=facts.lb_namespace, namespace=namespace)
+        unread = {failure.why: failure for failure in again.read_failures}
+        failures = tuple(unread.get(failure.why, failure) for failure in facts.read_failures)
+        facts = replace(facts, partial=again.partial, read_failures=failures)
+    used: dict[str, set[int | str]] = {}
+    for route in survey.routes:
+        for backend in route.backends:
+            if backend.kind == "Service":
+                used.setdefault(backend.key, set()).add(backend.port)
+    keys = list(used)[:BACKENDS_MAX]
+    tried = await asyncio.gather(*(pod_ports.read(client, facts, key, used[key], web_requests=web_requests) for key in keys))
+    for key in keys:
+        facts = await pending_pods.read(client, facts, key)
+    with_pods = await environment.read(client, facts)
+    return replace(facts, pod_ports=dict(zip(keys, tried, strict=True)), environment=with_pods.environment)

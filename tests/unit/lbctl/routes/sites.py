@@ -1,0 +1,118 @@
+"""A healthy cluster with Traefik, an application, an Ingress and a Gateway. A test replaces or adds objects."""
+
+from dataclasses import replace
+
+from lbctl.facts.environment import parse_pod
+from lbctl.facts.model import Environment
+from lbctl.routes import matching, parse
+from lbctl.routes.model import Listed, Routing
+from lbctl.routes.survey import of_routes
+from lbctl.routes.url import parse_url
+from metallb_py.kube.resources import INGRESSES
+from tests.support.lbctl.clusters import (
+    ADDRESS,
+    a_cluster,
+    a_pool,
+    a_service,
+    an_advertisement,
+    an_object,
+    announced,
+    endpoints,
+)
+
+HOST = "shop.example.com"
+NODE_IP = "192.0.2.101"
+ACCEPTED = [{"type": "Accepted", "status": "True"}]
+
+
+def ingress(name="shop", *, host=HOST, path="/", match="Prefix", to="shop", port=80, address=ADDRESS, annotations=None, **spec):
+    backend = {"service": {"name": to, "port": {"number" if isinstance(port, int) else "name": port}}}
+    rules = [{"host": host, "http": {"paths": [{"path": path, "pathType": match, "backend": backend}]}}]
+    status = {"loadBalancer": {"ingress": [{"ip": address}] if address else []}}
+    spec = {"ingressClassName": "traefik", "rules": rules} | spec
+    return an_object("Ingress", name, "default", metadata={"annotations": annotations}, spec=spec, status=status)
+
+
+def ingress_class(**metadata):
+    return an_object("IngressClass", "traefik", "", metadata=metadata, spec={"controller": "traefik.io/ingress-controller"})
+
+
+def front(address=ADDRESS, **spec):
+    return a_service("traefik", address, **{"selector": {"app": "traefik"}} | spec)
+
+
+def backend(**spec):
+    usual = {"type": "ClusterIP", "clusterIPs": ["10.96.0.2"], "selector": {"app": "shop"}}
+    return a_service("shop", "", **usual | spec)
+
+
+def pod(name, *arguments, **spec):
+    spec = {"nodeName": "n1", "containers": [{"image": name, "args": list(arguments)}]} | spec
+    return an_object("Pod", name, "default", metadata={"labels": {"app": name}}, spec=spec)
+
+
+def traefik(*flags, **spec):
+    return pod("traefik", "--providers.kubernetesIngress", "--entryPoints.web.address=:8080", *flags, **spec)
+
+
+def policy(*rules):
+    return an_object("NetworkPolicy", "only", "default", spec={"podSelector": {}, "ingress": list(rules)})
+
+
+def gateway_class(conditions=ACCEPTED):
+    spec = {"controllerName": "traefik.io/gateway-controller"}
+    return an_object("GatewayClass", "traefik", "", spec=spec, status={"conditions": conditions})
+
+
+def gateway(class_name="traefik", conditions=ACCEPTED, **listener):
+    spec = {"gatewayClassName": class_name, "listeners": [{"name": "web", "port": 8080, "protocol": "HTTP"} | listener]}
+    status = {
+        "addresses": [{"value": ADDRESS}],
+        "conditions": ACCEPTED,
+        "listeners": [{"name": "web", "conditions": conditions}],
+    }
+    return an_object("Gateway", "main", "default", spec=spec, status=status)
+
+
+def http_route(namespace="default", rule=None, conditions=ACCEPTED, hosts=("app.example.org",), **parent):
+    parent = {"name": "main", "namespace": "default"} | parent
+    rule = rule or {"backendRefs": [{"name": "shop", "namespace": "default", "port": 80}]}
+    spec = {"parentRefs": [parent], "hostnames": list(hosts), "rules": [rule]}
+    status = {"parents": [{"parentRef": parent | {"kind": "Gateway"}, "conditions": conditions}]}
+    return an_object("HTTPRoute", "app", namespace, metadata={"generation": 2}, spec=spec, status=status)
+
+
+def site(subject, *changes, resolved=(ADDRESS,)):
+    """Return the survey of "Ingress", "HTTPRoute" or a URL, and the facts."""
+    usual = (
+        *(a_pool(), an_advertisement(), front(), endpoints("traefik"), announced("n2", "traefik"), traefik()),
+        *(backend(), endpoints("shop"), pod("shop"), ingress_class(), ingress(), gateway_class(), gateway(), http_route()),
+    )
+    documents = {(document["kind"], document["metadata"]["name"]): document for document in (*usual, *changes)}.values()
+
+    def listed(kind, reduce=lambda raw: raw):
+        of_kind = [INGRESSES.from_mapping(document) for document in documents if document["kind"] == kind]
+        return Listed(tuple(map(reduce, of_kind)), complete=True)
+
+    facts = a_cluster(*(document for document in documents if document["kind"] != "Pod"))
+    facts = replace(facts, environment=Environment(pods=listed("Pod", parse_pod).items))
+    routing = Routing(
+        listed("Ingress", parse.ingress),
+        listed("IngressClass", parse.controller_class),
+        listed("HTTPRoute", parse.http_route),
+        listed("Gateway", parse.gateway),
+        listed("GatewayClass", parse.controller_class),
+    )
+    url = parse_url(subject) if "://" in subject else None
+    route = (
+        matching.route_for(url, resolved, routing) if url else next(route for route in routing.routes if route.kind == subject)
+    )
+    survey = replace(
+        of_routes(routing, *filter(None, [route])),
+        url=url,
+        resolved=resolved if url else (),
+        policies=listed("NetworkPolicy"),
+        grants=listed("ReferenceGrant"),
+        middlewares=frozenset({"default/strip-prefix"}),
+    )
+    return survey, facts

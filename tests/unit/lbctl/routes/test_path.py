@@ -1,0 +1,158 @@
+"""Each mistake on the path of a request gets its own cause and no other, and a healthy path gets none."""
+
+import pytest
+
+from lbctl.analysis.requests.example import url_for
+from lbctl.analysis.requests.path import follow
+from lbctl.options import CommandError
+from lbctl.routes.url import parse_url
+from tests.support.lbctl.clusters import ADDRESS, a_service, an_object, endpoints
+from tests.unit.lbctl.routes.sites import (
+    ACCEPTED,
+    HOST,
+    NODE_IP,
+    backend,
+    front,
+    gateway,
+    gateway_class,
+    http_route,
+    ingress,
+    ingress_class,
+    policy,
+    site,
+    traefik,
+)
+
+URL = f"http://{HOST}"
+ROUTER = "traefik.ingress.kubernetes.io/router"
+PROVIDER = "--providers.kubernetesingress"
+NAMED = [{"name": "http", "port": 80}]
+FROM_TRAEFIK = {"from": [{"podSelector": {"matchLabels": {"app": "traefik"}}}]}
+OPEN_GATEWAY = gateway(allowedRoutes={"namespaces": {"from": "All"}})
+GRANT = {
+    "from": [{"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": "team"}],
+    "to": [{"kind": "Service"}],
+}
+UNRESOLVED = {"type": "ResolvedRefs", "status": "False", "reason": "InvalidKind"}
+IS_DEFAULT = {"ingressclass.kubernetes.io/is-default-class": "true"}
+
+HEALTHY = {
+    "plain": ["Ingress"],
+    "default class": ["Ingress", ingress(ingressClassName=None), ingress_class(annotations=IS_DEFAULT)],
+    "no class": ["Ingress", ingress(ingressClassName=None)],
+    "legacy annotation": ["Ingress", ingress(ingressClassName=None, annotations={"kubernetes.io/ingress.class": "old"})],
+    "named port": ["Ingress", ingress(port="http"), backend(ports=NAMED), endpoints("shop") | {"ports": NAMED}],
+    "unused dead port": ["Ingress", backend(ports=[{"port": 80}, {"name": "admin", "port": 81}])],
+    "ExternalName": ["Ingress", backend(type="ExternalName", ports=[]), traefik(f"{PROVIDER}.allowExternalNameServices")],
+    "flags overridden": ["Ingress", backend(type="ExternalName"), traefik("--configFile=/traefik.yaml")],
+    "resource": ["Ingress", ingress(defaultBackend={"resource": {"kind": "Bucket", "name": "static"}})],
+    "hostNetwork": ["Ingress", ingress(address=NODE_IP), traefik(hostNetwork=True), front("", type="ClusterIP")],
+    "another load balancer": ["Ingress", front(loadBalancerClass="other")],
+    "dead Service on the same IP": ["Ingress", a_service("dns", ports=[{"port": 53}])],
+    "watched namespace": ["Ingress", traefik(f"{PROVIDER}.namespaces=a,$(POD_NAMESPACE)")],
+    "middleware": ["Ingress", ingress(annotations={f"{ROUTER}.middlewares": "default-strip-prefix@kubernetescrd, auth@file"})],
+    "canary": ["Ingress", ingress("new", to="next", annotations={"nginx.ingress.kubernetes.io/canary": "true"})],
+    "admitting policy": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 8080}]})],
+    "policy by IP": ["Ingress", policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})],
+    "wildcard": [URL, ingress(host="*.example.com")],
+    "exact host first": [URL, ingress("all", host="*.example.com", to="gone")],
+    "longest path first": [f"{URL}/api/1", ingress(path="/api/"), ingress("root", to="gone")],
+    "pattern": [f"{URL}/api/1", ingress(path="/api(/|$)(.*)", match="ImplementationSpecific")],
+    "route": ["HTTPRoute"],
+    "listener's host": ["http://a.b.example.org", http_route(hosts=()), gateway(hostname="*.example.org")],
+    "redirect": ["HTTPRoute", http_route(rule={"filters": [{"type": "RequestRedirect"}]})],
+    "weight 0": ["HTTPRoute", http_route(rule={"backendRefs": [{"name": "shop", "port": 80}, {"name": "gone", "weight": 0}]})],
+    "grant": ["HTTPRoute", http_route("team"), OPEN_GATEWAY, an_object("ReferenceGrant", "team", "default", spec=GRANT)],
+    "outdated condition": ["HTTPRoute", http_route(conditions=[*ACCEPTED, UNRESOLVED | {"observedGeneration": 1}])],
+}
+MISTAKES = {
+    "FAIL LB012 has the labels app=shop": ["Ingress", endpoints("shop") | {"endpoints": []}],
+    "FAIL LB204 default/shpo does not exist": ["Ingress", ingress(to="shpo")],
+    "FAIL LB204 no TCP port 81": ["Ingress", ingress(port=81)],
+    "FAIL LB204 not its targetPort": ["Ingress", ingress(port=8080)],
+    "FAIL LB204 its own namespace": ["Ingress", ingress(to="wiki"), an_object("Service", "wiki", "team")],
+    'FAIL LB067 named "www"': ["Ingress", backend(ports=[{"name": "http", "port": 80, "targetPort": "www"}])],
+    "FAIL LB200 nginx does not exist": ["Ingress", ingress(ingressClassName="nginx", address="")],
+    "WARN LB200 earlier class": ["Ingress", ingress(ingressClassName="nginx")],
+    "FAIL LB201 publishedservice=default/traefik": ["Ingress", ingress(address="")],
+    "FAIL LB201 a/b, which does not": [
+        "Ingress",
+        ingress(address=""),
+        traefik(f"{PROVIDER}.ingressendpoint.publishedservice=a/b"),
+    ],
+    "FAIL LB201 of type NodePort": ["Ingress", ingress(address=""), front("", type="NodePort")],
+    "FAIL LB005 198.51.100.1": ["Ingress", ingress(address=""), front("", loadBalancerIP="198.51.100.1")],
+    "FAIL LB202 publishedservice=default/traefik": ["Ingress", ingress(address=NODE_IP)],
+    "FAIL LB202 publishes 127.0.0.1": ["Ingress", ingress(address="127.0.0.1")],
+    "FAIL LB202 outdated": ["Ingress", ingress(address="192.0.2.19")],
+    "FAIL LB206 only namespace team": ["Ingress", ingress(address=""), traefik(f"{PROVIDER}.namespaces", "team")],
+    "FAIL LB206 entry point http": ["Ingress", ingress(annotations={f"{ROUTER}.entrypoints": "http"})],
+    "FAIL LB206 no middleware": ["Ingress", ingress(annotations={f"{ROUTER}.middlewares": "strip-prefix@kubernetescrd"})],
+    "FAIL LB206 ExternalName": ["Ingress", backend(type="ExternalName")],
+    "WARN LB203 literally": ["Ingress", ingress(path="/*")],
+    "WARN LB203 default/old sends": ["Ingress", ingress("old", to="previous")],
+    "WARN LB209 default/only": ["Ingress", policy()],
+    "WARN LB209 own port": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 80}]})],
+    "FAIL LB203 the host a.shop": [f"http://a.{HOST}", ingress(host="*.example.com")],
+    "FAIL LB203 the path /apis": [f"{URL}/apis", ingress(path="/api")],
+    "FAIL LB203 exactly /": [f"{URL}/cart", ingress(match="Exact")],
+    "FAIL LB203 the name in the URL": [f"http://{ADDRESS}"],
+    "FAIL LB211 443/TCP": [f"https://{HOST}"],
+    "FAIL LB200 GatewayClass eg": ["HTTPRoute", gateway("eg")],
+    "FAIL LB200 has accepted": ["HTTPRoute", gateway_class([]), gateway() | {"status": {}}, http_route(conditions=[])],
+    "FAIL LB205 entry point": ["HTTPRoute", gateway(conditions=[UNRESOLVED | {"reason": "PortUnavailable"}])],
+    "FAIL LB211 port 9000": ["HTTPRoute", gateway(port=9000)],
+    "FAIL LB205 default/mian does not": ["HTTPRoute", http_route(name="mian")],
+    "FAIL LB205 listener https": ["HTTPRoute", http_route(sectionName="https")],
+    "FAIL LB205 not for app.example.org": ["HTTPRoute", gateway(hostname="*.example.net")],
+    "FAIL LB205 allowedRoutes": ["HTTPRoute", http_route("team", {"filters": [{}]})],
+    "FAIL LB205 no ReferenceGrant": ["HTTPRoute", http_route("team"), OPEN_GATEWAY],
+    "FAIL LB205 InvalidKind": ["HTTPRoute", http_route(conditions=[*ACCEPTED, UNRESOLVED])],
+    "FAIL LB205 no HTTP listener": ["http://app.example.org", gateway(protocol="HTTPS")],
+}
+
+
+@pytest.mark.parametrize("name", HEALTHY)
+def test_a_healthy_path_has_no_finding_and_no_guess(name):
+    path = follow(*site(*HEALTHY[name]))
+    assert path.findings == []
+    assert [hop.hint for hop in path.hops if hop.hint] == []
+    assert path.status == "PARTIAL"
+
+
+@pytest.mark.parametrize("expected", MISTAKES)
+def test_a_mistake_gets_one_cause(expected):
+    status, code, words = expected.split(maxsplit=2)
+    path = follow(*site(*MISTAKES[expected]))
+    assert [finding.code for finding in path.findings] == [code]
+    assert words in f"{path.findings[0].text} {path.findings[0].remedy}"
+    assert path.status == status
+
+
+@pytest.mark.parametrize(
+    ("resolved", "status"), [((), "PARTIAL"), (("203.0.113.1",), "PARTIAL"), ((NODE_IP,), "WARN"), (("192.0.2.19",), "FAIL")]
+)
+def test_a_name_fails_only_if_nothing_can_forward_its_ip(resolved, status):
+    assert follow(*site(URL, resolved=resolved)).status == status
+
+
+@pytest.mark.parametrize(
+    ("changes", "url"),
+    [
+        (["Ingress", ingress(tls=[{"hosts": ["*.example.com"]}])], f"https://{HOST}/"),
+        (["Ingress", ingress(host="*.example.com", path="/api(/|$)(.*)")], "http://lbctl-probe.example.com/api"),
+        (["Ingress", ingress(host="")], f"http://{ADDRESS}/"),
+        (["HTTPRoute"], "http://app.example.org/"),
+    ],
+)
+def test_the_url_that_probe_chooses(changes, url):
+    survey, facts = site(*changes)
+    assert str(url_for(survey.entries[0], survey.routes[0].rules[0], survey, facts)) == url
+
+
+@pytest.mark.parametrize(
+    "text", ["ftp://a", "http://", "http://a:x", "http://a:0", "http://[", "http://a b", "http://a/\r\n", "http://u:p@a"]
+)
+def test_an_invalid_url_is_an_error(text):
+    with pytest.raises(CommandError, match="URL"):
+        parse_url(text)

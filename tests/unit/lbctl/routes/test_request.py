@@ -1,0 +1,114 @@
+"""`lbctl probe` of a request: real servers on loopback, and the verdicts beside what the cluster says."""
+
+import asyncio
+import json
+import ssl
+from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
+
+import pytest
+import trustme
+
+from lbctl.__main__ import main
+from lbctl.analysis.requests.path import follow
+from lbctl.client_probe.request import Exchange, Phase, send
+from lbctl.client_probe.request_verdict import judge
+from lbctl.routes.url import Url
+from tests.support.lbctl.clusters import ADDRESS
+from tests.unit.lbctl.routes.sites import HOST, ingress, policy, site
+
+OK = b"HTTP/1.1 200 OK\r\n\r\n"
+
+
+@asynccontextmanager
+async def serving(answer, context=None):
+    """Yield a port, and the requests that it gets. Without an answer, the server waits for the client to give up."""
+    requests = []
+
+    async def handle(reader, writer):
+        with suppress(OSError):
+            if request := await reader.read(4096):
+                requests.append(request)
+                writer.write(await reader.read() if answer is None else answer)
+        writer.close()
+
+    async with await asyncio.start_server(handle, "127.0.0.1", 0, ssl=context) as server:
+        yield server.sockets[0].getsockname()[1], requests
+
+
+@pytest.mark.parametrize(
+    ("scheme", "answer", "status", "said"),
+    [
+        ("http", OK, 0, "answers 200 OK"),
+        ("http", b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + OK, 0, "answers 200 OK"),
+        ("http", b"HTTP/1.1 302 Found\r\nLocation: /login\r\n\r\n", 0, "to /login"),
+        ("http", b"HTTP/1.1 308 \r\nLocation: /\r\n\r\n", 1, "redirects to itself"),
+        ("http", b"HTTP/1.1 503 \r\n\r\n", 1, "503 Service Unavailable"),
+        ("http", b"SSH-2.0\r\n", 1, "not HTTP"),
+        ("http", b"", 1, "PROXY protocol"),
+        ("https", OK, 1, "plain HTTP port"),
+    ],
+)
+async def test_a_url_gets_one_request_without_a_cluster(scheme, answer, status, said, tmp_path, capsys):
+    async with serving(answer) as (port, requests):
+        line = ["probe", f"{scheme}://127.0.0.1:{port}", "--kubeconfig", str(tmp_path / "none"), "--timeout=60", "-o", "json"]
+        assert await asyncio.to_thread(main, line) == status
+    output = capsys.readouterr().out
+    assert said in output
+    assert json.loads(output)["warnings"] == []
+    assert len(requests) == 1
+
+
+async def test_a_silent_server_times_out():
+    async with serving(None) as (port, _):
+        exchange = await asyncio.to_thread(send, Url("http", HOST, port), ["127.0.0.1"], 0.2)
+    assert exchange.timed_out
+
+
+@pytest.mark.parametrize(
+    ("name", "details", "trusted", "problem"),
+    [
+        (HOST, {}, True, ""),
+        (HOST, {}, False, "issuer"),
+        ("other.example.com", {}, True, "mismatch"),
+        ("other.example.com", {}, False, "mismatch"),
+        (HOST, {"not_after": datetime(2020, 1, 1, tzinfo=UTC)}, False, "expired"),
+        ("a.traefik.default", {"common_name": "TRAEFIK DEFAULT CERT"}, False, "default certificate"),
+    ],
+)
+async def test_a_certificates_problem_is_shown_with_the_status(name, details, trusted, problem, tmp_path, monkeypatch):
+    authority = trustme.CA()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(name, **details).configure_cert(context)
+    if trusted:
+        authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    async with serving(OK, context) as (port, requests):
+        exchange = await asyncio.to_thread(send, Url("https", HOST, port), ["127.0.0.1"], 60)
+    assert exchange.status == 200
+    assert problem in exchange.certificate_problem
+    assert bool(problem) == bool(exchange.certificate_problem)
+    assert exchange.only_untrusted == (problem == "issuer")
+    (request,) = requests
+    assert f"Host: {HOST}:{port}\r\n".encode() in request
+
+
+@pytest.mark.parametrize(
+    ("status", "change", "expected"),
+    [
+        (200, ingress(), "OK"),
+        (401, ingress(), "OK"),
+        (200, ingress(host="other.example.com"), "OK"),
+        (404, ingress(host="other.example.com"), "FAIL LB203"),
+        (404, ingress(), "UNKNOWN LB210"),
+        (308, ingress(to="gone"), "FAIL LB204"),
+        (503, ingress(to="gone", address=""), "FAIL LB204"),
+        (200, ingress(address=""), "WARN"),
+        (504, policy(), "FAIL LB209"),
+        (500, policy(), "FAIL LB210"),
+    ],
+)
+def test_a_finding_is_the_cause_only_if_it_fits_the_status(status, change, expected):
+    survey, facts = site(f"http://{HOST}", change)
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=True)
+    assert [verdict.status, *(finding.code for finding in verdict.findings)] == expected.split()
