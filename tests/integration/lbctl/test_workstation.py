@@ -13,10 +13,13 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
 from metallb_py.kube.resources import ENDPOINT_SLICES, INGRESSES, L2_ADVERTISEMENTS, NAMESPACES, SECRETS, SERVICE_L2_STATUSES
+from tests.integration.controller.gateways import DEFINITION, LISTENER
 from tests.integration.lbctl.commands import lbctl
 from tests.integration.permissions import allow, create
+from tests.support.api_servers import define
 from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.support.controller.cluster import Cluster, a_cluster
 
@@ -122,6 +125,17 @@ async def test_a_backend_keeps_the_json_keys_of_a_service_and_needs_no_external_
     assert json.loads(backend).keys() >= json.loads(other).keys()
     assert "LB018" in other
     assert "LB018" not in backend
+
+
+async def test_explain_follows_a_gateway_to_its_service_and_class(cluster: Cluster, shop) -> None:
+    await define(cluster.client, DEFINITION)
+    await cluster.add(GATEWAYS, "main", spec={"gatewayClassName": "missing", "listeners": [LISTENER]})
+    await cluster.set_status(GATEWAYS, "main", addresses=[{"value": "192.168.20.20"}])
+    status, output = await shop(f"explain gateway/main -n {NAMESPACE}")
+    assert SENTENCE in output
+    assert "GatewayClass missing does not exist" in output
+    assert "no route is attached" in output
+    assert status == 1
 
 
 async def test_the_hops_that_a_tenant_may_not_read_are_not_tested(cluster: Cluster, shop) -> None:

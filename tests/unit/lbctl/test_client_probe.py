@@ -8,10 +8,13 @@ from ipaddress import ip_address
 import pytest
 
 from lbctl.__main__ import main
+from lbctl.analysis.explain.explanation import explain
 from lbctl.client_probe.model import Datagrams, Neighbor, Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import CONNECTIONS_MAX, connect, observe
 from lbctl.client_probe.target import Port, Target
+from lbctl.client_probe.target import target as target_of
 from lbctl.client_probe.verdict import judge
+from tests.support.lbctl.clusters import ADDRESS, a_cluster, a_service, announced
 
 
 @pytest.mark.parametrize("endpoints", [2, 3, 10, 72])
@@ -81,3 +84,20 @@ def test_a_udp_reply_is_evidence():
     address = ip_address("192.0.2.10")
     seen = Observation(address, udp={53: Datagrams((Outcome.ACCEPTED,))})
     assert judge(seen, Target(address, udp_ports={53: Port(paths=1)})).status == "OK"
+
+
+@pytest.mark.parametrize(("unread", "remedy"), [("", "lbctl services -A"), ("Service", "VLAN")])
+def test_the_network_is_not_blamed_for_an_ip_that_no_service_has(unread, remedy):
+    address = ip_address(ADDRESS)
+    seen = Observation(address, Route(Path.ON_LINK, "eth0"), Neighbor(), replies=())
+    (finding,) = judge(seen, target_of(address, [], a_cluster(unread=unread))).findings
+    assert remedy in finding.remedy
+
+
+@pytest.mark.parametrize(("policy", "suggested"), [("Local", True), ("Cluster", False)])
+def test_silence_behind_a_router_suggests_its_stale_entry(policy, suggested):
+    address = ip_address(ADDRESS)
+    facts = a_cluster(a_service(externalTrafficPolicy=policy), announced("n1"))
+    seen = Observation(address, Route(Path.ROUTED, "eth0", "198.51.100.2", "198.51.100.1"), ports={80: (Outcome.SILENT,)})
+    verdict = judge(seen, target_of(address, [explain("default/web", facts)], facts))
+    assert ("LB101" in {finding.code for finding in verdict.findings}) == suggested

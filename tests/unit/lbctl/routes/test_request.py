@@ -11,11 +11,12 @@ import trustme
 
 from lbctl.__main__ import main
 from lbctl.analysis.requests.path import follow
+from lbctl.client_probe import request_probe
 from lbctl.client_probe.request import Exchange, Phase, send
 from lbctl.client_probe.request_verdict import judge
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
-from tests.unit.lbctl.routes.sites import HOST, ingress, policy, site
+from tests.unit.lbctl.routes.sites import HOST, front, ingress, policy, site
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -112,3 +113,13 @@ def test_a_finding_is_the_cause_only_if_it_fits_the_status(status, change, expec
     survey, facts = site(f"http://{HOST}", change)
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=True)
     assert [verdict.status, *(finding.code for finding in verdict.findings)] == expected.split()
+
+
+async def test_an_ingress_is_probed_at_its_controllers_ip_with_the_rule_that_is_broken():
+    rules = [*ingress(host="")["spec"]["rules"], *ingress(host="", path="/api", to="gone")["spec"]["rules"]]
+    async with serving(b"HTTP/1.1 503 \r\n\r\n") as (port, requests):
+        survey, facts = site("Ingress", ingress(rules=rules, address="127.0.0.1"), front("127.0.0.1", ports=[{"port": port}]))
+        report = await asyncio.to_thread(request_probe.run, survey, facts, port, 60, None)
+    (request,) = requests
+    assert request.startswith(b"GET /api ")
+    assert [finding.code for finding in report.verdict.findings] == ["LB204"]
