@@ -32,7 +32,7 @@ GROUPS: Final[Mapping[str, Mapping[str, tuple[str, str]]]] = {
     "Plan changes": {
         "check": ("lbctl.commands.check", "validate configuration files without a cluster"),
         "diff": ("lbctl.commands.diff", "preview how a configuration change affects Services"),
-        "what-if": ("lbctl.commands.what_if", "preview the failover if a node goes down or is drained"),
+        "what-if": ("lbctl.commands.what_if", "predict the outages if a node fails, or preview a drain"),
         "migrate": ("lbctl.commands.migrate", "migrate from MetalLB or another load balancer"),
     },
     "Make changes": {

@@ -9,33 +9,36 @@ import threading
 import time
 from typing import Final
 
+from lbctl import applications
 from lbctl.dashboard.server import REFRESH_S, DashboardServer
-from lbctl.facts import collect
 from lbctl.options import EXIT_OK, CommandError, add_common_flags
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import progress
 
 PAUSE_FACTOR: Final = 5
-"""The pause is at least this many times as long as the last read, so a large cluster is read less often."""
+"""The pause is at least this many times as long as the last read and analysis, so a large cluster is read less often."""
 
 
 def serve(server: DashboardServer, options: argparse.Namespace) -> None:
     """Refresh the data until Ctrl-C."""
     threading.Thread(target=server.serve_forever, daemon=True).start()
     pause_s = REFRESH_S
+    analysis_s = 0.0
     try:
         while True:
             time.sleep(pause_s)
             started = time.monotonic()
             try:
-                facts = collect.collect_facts(options)
+                facts, running = applications.collect(options)
             except CommandError as error:
                 server.fail(str(error))
                 pause_s = REFRESH_S
             else:
-                took_s = time.monotonic() - started
+                read_at = time.monotonic()
+                took_s = read_at - started + analysis_s
                 pause_s = max(REFRESH_S, PAUSE_FACTOR * took_s)
-                server.show(facts, pause_s + took_s)
+                server.show(facts, pause_s + took_s, running)
+                analysis_s = time.monotonic() - read_at
     finally:
         server.shutdown()
         server.server_close()
@@ -50,12 +53,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
     with progress("lbctl dashboard: reading the cluster"):
-        facts = collect.collect_facts(options)
+        facts, running = applications.collect(options)
     try:
         server = DashboardServer(options.port, secrets.token_urlsafe(12))
     except (OSError, OverflowError) as error:
         raise CommandError(f"cannot listen on port {options.port}: {error}; choose another --port") from error
-    server.show(facts)
+    with progress("lbctl dashboard: analyzing the cluster"):
+        server.show(facts, applications=running)
     print(f"{server.url}\nPress Ctrl-C to stop.", flush=True)
     print(format_message(f"cluster: {facts.cluster}"), file=sys.stderr)
     try:

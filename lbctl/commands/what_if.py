@@ -1,37 +1,139 @@
-"""`lbctl what-if node NODE down|drained|maintenance`: previews which nodes would take over a node's IPs."""
+"""`lbctl what-if [node/NAME]`: forecasts what a node's loss would cost. With a state, it previews only where the IPs would go."""
 
 from __future__ import annotations
 
 import argparse
+import math
 import sys
+from dataclasses import replace
 
+from config.text import join_limited, quoted
+from lbctl import applications
+from lbctl.analysis.outages.forecast import Forecast, Kind, forecast
+from lbctl.analysis.outages.limits import UNKNOWN
 from lbctl.analysis.planners.changes import NODE_STATES, outcome, with_node
-from lbctl.commands import diff
+from lbctl.commands import diff, outage_table
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, add_common_flags, complete_names
-from lbctl.output.formats import format_message
+from lbctl.options import (
+    EXIT_ERROR,
+    EXIT_OK,
+    EXIT_PROBLEM,
+    CommandError,
+    add_common_flags,
+    complete_names,
+    duration_s,
+    not_a_duration,
+)
+from lbctl.output.formats import format_data, format_message
+from lbctl.output.terminal import colour_status, progress
 
 
 def render(facts: Facts, node: str, state: str, output: str) -> int:
-    """Print the effects; return the same exit status as diff."""
-    if facts.nodes is not None:
-        known = {view.metadata.name for view in facts.nodes}
-        if node not in known:
-            names = ", ".join(sorted(known)) or "none"
-            print(format_message(f"lbctl what-if: node {node} not found; known nodes: {names}"), file=sys.stderr)
-            return EXIT_ERROR
+    """Print where the IPs would go; return the same exit status as diff."""
+    if problem := _not_found(node, facts):
+        print(format_message(f"lbctl what-if: {problem}"), file=sys.stderr)
+        return EXIT_ERROR
     return diff.render(outcome(facts, with_node(facts, node, state)), output)
+
+
+def _not_found(node: str | None, facts: Facts) -> str:
+    if node is None or facts.nodes is None:
+        return ""
+    known = sorted(view.metadata.name for view in facts.nodes)
+    return "" if node in known else f"node {node} not found; known nodes: {', '.join(known) or 'none'}"
+
+
+def render_forecast(predicted: Forecast, limit_s: float | None, output: str) -> int:
+    """Print a forecast; return the exit status: 1 an outage may exceed the limit, 2 something is unknown, else 0."""
+    status = EXIT_ERROR if predicted.gaps else EXIT_OK
+    verdict = ""
+    if limit_s is not None:
+        status, verdict = _verdict(predicted, limit_s)
+    if output in {"json", "yaml"}:
+        print(format_data(outage_table.as_data(predicted), output))
+        return status
+    print("\n".join(outage_table.lines(predicted, wide=output == "wide")))
+    if verdict:
+        print(colour_status(format_message(verdict)))
+    return status
+
+
+def _verdict(predicted: Forecast, limit_s: float) -> tuple[int, str]:
+    above = [str(row.subject) for row in predicted.rows if row.loss.outage.exceeds(limit_s)]
+    if above:
+        return (
+            EXIT_PROBLEM,
+            f"FAIL  The outage may exceed {limit_s:g} s for {join_limited(above, outage_table.SUBJECTS_SHOWN)}.",
+        )
+    outages = [row.loss.outage for row in predicted.rows]
+    has_subjects = any(row.subject.kind is not Kind.DNS for row in predicted.rows)
+    if predicted.gaps or UNKNOWN in outages or not has_subjects:
+        return EXIT_ERROR, f"UNKNOWN  Too little is known to rule out an outage of more than {limit_s:g} s."
+    return EXIT_OK, f"OK  No predicted outage exceeds {limit_s:g} s."
+
+
+def _limit_s(text: str) -> float:
+    seconds = duration_s(text)
+    if not 0 <= seconds < math.inf:
+        raise not_a_duration(text)
+    return seconds
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
-    add_common_flags(parser, "what-if node n1 down")
-    parser.add_argument("what", choices=("node",), help="the resource type")
-    complete_names(parser.add_argument("node", metavar="NODE", help="node name"), "nodes")
-    parser.add_argument("state", choices=NODE_STATES, help="powered off, after kubectl drain, or after lbctl maintenance start")
+    add_common_flags(parser, "what-if --fail-above 5s")
+    parser.usage = "lbctl what-if [node/NAME] [flags]\n       lbctl what-if node NODE down|drained|maintenance [flags]"
+    what = parser.add_argument("what", metavar="node/NAME", help="the node that loses power (default: the worst for each row)")
+    vars(what)["completer"] = lambda **_: ["node"]
+    node = parser.add_argument("node", metavar="NODE", help="node name, after the word node")
+    complete_names(node, "nodes")
+    state = parser.add_argument(
+        "state",
+        choices=NODE_STATES,
+        help="show only where the IPs go: powered off, after kubectl drain, or after lbctl maintenance start",
+    )
+    for word in (what, node, state):
+        word.required = False  # With nargs="?", no flag could stand between them.
+    parser.add_argument("--fail-above", type=_limit_s, metavar="DURATION", help="exit with 1 if an outage may last longer")
+
+
+def _chosen_node(options: argparse.Namespace) -> str | None:
+    """Return the node of `node/NAME` or `node NAME`; None without arguments."""
+    if options.what is None:
+        return None
+    words = [word for word in (options.what, options.node) if word is not None]
+    kind, _, name = "/".join(words).partition("/")
+    if kind not in {"no", "node", "nodes"} or not name or "/" in name:
+        raise CommandError(f"cannot read {quoted(' '.join(words))}; use node/NAME, or node NAME down|drained|maintenance")
+    return name
 
 
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
-    return collect.run("what-if", lambda facts: render(facts, options.node, options.state, options.output), options)
+    node = _chosen_node(options)
+    if node is None or options.state is None:
+        return _run_forecast(node, options)
+    if options.fail_above is not None:
+        raise CommandError(f"--fail-above takes no state; omit {options.state}")
+    return collect.run("what-if", lambda facts: render(facts, node, options.state, options.output), options)
+
+
+def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
+    namespace = options.namespace  # Collecting the facts replaces None by the kubeconfig's.
+    with progress("lbctl what-if: reading the cluster") as update:
+        facts, running = applications.collect(options)
+        if facts.is_absent:
+            raise CommandError(facts.not_installed)
+        if problem := _not_found(node, facts):
+            raise CommandError(problem)
+        predicted = forecast(facts, running, node, lambda step: update(f"lbctl what-if: {step}"))
+    if predicted is None:
+        collect.print_sources(facts, EXIT_ERROR, options)
+        raise CommandError("a forecast needs to list all Services, EndpointSlices, Nodes, Namespaces and configuration")
+    if namespace:
+        rows = [row for row in predicted.rows if row.subject.namespace == namespace or row.subject.kind is Kind.DNS]
+        predicted = replace(predicted, rows=tuple(rows))
+    status = render_forecast(predicted, options.fail_above, options.output)
+    collect.print_sources(facts, status, options)
+    return status

@@ -15,6 +15,7 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Final
 
+from lbctl.applications import UNREAD, Applications
 from lbctl.dashboard.page import Freshness, asset, page
 from lbctl.dashboard.view import View, view
 from lbctl.facts.model import Facts
@@ -54,9 +55,9 @@ class DashboardServer(ThreadingHTTPServer):
         """The URL of the page."""
         return f"http://127.0.0.1:{self.server_port}/{self.token}/"
 
-    def show(self, facts: Facts, next_in_s: float = REFRESH_S) -> None:
+    def show(self, facts: Facts, next_in_s: float = REFRESH_S, applications: Applications = UNREAD) -> None:
         """Show facts that were just read; the next are expected in `next_in_s`."""
-        new = view(facts)
+        new = view(facts, applications)
         with self._lock:
             if new != self._view:
                 self._revision += 1

@@ -13,7 +13,9 @@ from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.explain.hops import PacketPath, follow
 from lbctl.analysis.explain.related import with_warnings
 from lbctl.analysis.findings import Finding
+from lbctl.analysis.outages.forecast import Forecast, forecast
 from lbctl.analysis.overview import explanations, overview
+from lbctl.applications import UNREAD, Applications
 from lbctl.facts.model import Facts
 
 MOVES_MAX = 100
@@ -33,6 +35,7 @@ class View:
     more_findings: int
     pools: tuple[PoolUsage, ...]
     services: tuple[tuple[Explanation, PacketPath], ...]
+    forecast: Forecast | None
     members: tuple[Member, ...]
     sessions: tuple[Session, ...]
     moves: tuple[TimelineEvent, ...]
@@ -41,13 +44,14 @@ class View:
     """For each table, whether it has all rows."""
 
 
-def view(facts: Facts) -> View:
+def view(facts: Facts, applications: Applications = UNREAD) -> View:
     """Return the content of the page."""
     explained = explanations(facts)
     status = overview(facts, explained).without_repeats()
     problems = [("FAIL", finding) for finding in status.findings]
     problems += [("WARN", warning) for warning in status.warnings]
     paths = [follow(with_warnings(explanation, facts), facts) for explanation in explained]
+    predicted = forecast(facts, applications)
     return View(
         cluster=facts.cluster,
         namespace=facts.lb_namespace,
@@ -57,6 +61,7 @@ def view(facts: Facts) -> View:
         more_findings=max(0, len(problems) - FINDINGS_MAX),
         pools=status.pools,
         services=tuple(zip(explained, paths, strict=True)),
+        forecast=predicted,
         members=tuple(members(facts)),
         sessions=tuple(all_sessions(facts)),
         moves=tuple(reversed(timeline(facts)[-MOVES_MAX:])),
@@ -64,6 +69,7 @@ def view(facts: Facts) -> View:
         complete={
             "pools": are_listed(facts),
             "addresses": facts.has_all_services,
+            "outages": predicted is not None and applications.ingresses.complete,
             "speakers": facts.daemons is not None or bool(facts.speakers),
             "sessions": all_known(facts),
             "moves": facts.events is not None,

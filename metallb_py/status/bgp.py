@@ -97,6 +97,6 @@ class BfdStatus(Struct, kw_only=True):
     """The routers whose BGP sessions wait for BFD."""
     say: str = "status"
     sessions: Sequence[object] = ()
-    """The BFD process's own SessionStatus messages, which lbctl does not read."""
+    """The BFD process's own SessionStatus messages."""
     refused: Mapping[str, int] = {}
     """The number of discarded packets, by reason."""

@@ -20,6 +20,8 @@ class SteeringStatus(Struct, kw_only=True):
 
     problem: str
     """Why steering does not work; empty if it does."""
+    avoidance_problem: str | None = None
+    """The part of `problem` that keeps it from avoiding endpoints; None if that is unknown."""
     untested: str | None = None
     """Why it steers on a link that no probe has tested; None if the speaker is too old to test."""
     presumed: str = ""

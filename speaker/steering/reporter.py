@@ -43,6 +43,7 @@ class Reporter:
         self._recorder = recorder
         self._metrics = metrics
         self._log = get_logger("steering")
+        self._avoidance_problem: str | None = None
         self._problem = "it is starting"
         self._last_warning = ""
         self._avoided: Mapping[NodeName, str] = {}
@@ -57,6 +58,7 @@ class Reporter:
 
         `quietly` leaves out the log and the Event.
         """
+        self._avoidance_problem = avoidance_problem
         self._problem = _describe_problems(forwarding_problem, avoidance_problem)
         self._metrics.available.set(not self._problem)
         self._metrics.failing.labels("connections").set(bool(forwarding_problem))
@@ -151,6 +153,7 @@ class Reporter:
         """Return the state for /status."""
         return SteeringStatus(
             problem=self._problem,
+            avoidance_problem=self._avoidance_problem,
             untested=self.untested,
             presumed=self.presumed,
             cluster_ip_problem=self.cluster_ip_problem,

@@ -113,6 +113,6 @@ def test_a_screen_reader_finds_tables_with_named_columns(browser: WebDriver, sit
         names: dict[str, list[str]] = {}
         for one in found:
             names.setdefault(one.get("role", {}).get("value", ""), []).append(one.get("name", {}).get("value", ""))
-        assert names["table"] == ["Pools", "Services", "Speakers", "Events"]
+        assert names["table"] == ["Pools", "Services", "If a node fails (incomplete)", "Speakers", "Events"]
         assert {"Service", "Announced by", "Outage"} <= set(names["columnheader"])
         assert {"default/s2", "Service default/s2"} & set(names["cell"])

@@ -113,8 +113,8 @@ class BgpSimulator:
         self._valid: dict[NodeName, Mapping[ObjectRef, ConfigObject]] = {}
         self._valid_peers: dict[NodeName, Mapping[PeerName, Peer]] = {}
 
-    def decide(self, facts: Facts, world: World) -> Routes:
-        """Return the routes for these facts; `world` is the input that all speakers share."""
+    def decide(self, facts: Facts, world: World, only: Iterable[ServiceKey] | None = None) -> Routes:
+        """Return the routes for these facts, of all Services or `only` some; `world` is the input that all speakers share."""
         documents = facts.documents()
         if not any(document["kind"] == "BGPPeer" for document in documents):
             return Routes({}, {})
@@ -126,7 +126,8 @@ class BgpSimulator:
         }
         with_bgp = msgspec.structs.replace(world.cluster, config=compiled(facts).config, nodes=labelled)
         world = msgspec.structs.replace(world, cluster=with_bgp)
-        services = {key: with_shared_endpoints(service, world) for key, service in world.services.items()}
+        keys = world.services if only is None else only
+        services = {key: with_shared_endpoints(world.services[key], world) for key in keys}
         held = frozenset(world.sharers)
         places: dict[NodeName, NodeRoutes] = {}
         tables: dict[object, RouteTable] = {}

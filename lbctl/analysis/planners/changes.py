@@ -328,4 +328,6 @@ def with_node(facts: Facts, node: str, state: str) -> Facts:
 def _without_node(endpoint_slice: objects.EndpointSlice, node: str) -> objects.EndpointSlice:
     endpoints = endpoint_slice.endpoints or ()
     remaining = tuple(endpoint for endpoint in endpoints if endpoint.node_name != node)
+    if len(remaining) == len(endpoints):
+        return endpoint_slice
     return msgspec.structs.replace(_edited(endpoint_slice), endpoints=remaining)

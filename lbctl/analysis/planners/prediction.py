@@ -173,9 +173,8 @@ class ElectionSimulator:
     """Runs the speakers' election. Stateful, because speakers keep the last valid version of an object that becomes invalid."""
 
     def __init__(self, facts: Facts) -> None:
-        self._stores = Stores()
-        self._observer = Observer(
-            self._stores,
+        self.observer = Observer(
+            Stores(),
             NodeName(""),
             lb_class=lb_class(facts),
             honour_exclude_label=honours_exclude_label(facts),
@@ -197,25 +196,30 @@ class ElectionSimulator:
 
     def decide(self, facts: Facts) -> Mapping[ServiceKey, Decision]:
         """Return the decision about each Service once the speakers have seen these facts."""
-        stores = self._stores
+        world = self.observe(facts)
+        return {key: plan.decide(service, world) for key, service in world.services.items()}
+
+    def observe(self, facts: Facts) -> World:
+        """Show the speakers these facts, and return the input of their elections."""
+        stores = self.observer.stores
         stores.services.replace(facts.services or (), service_fingerprint)
         stores.slices.replace(facts.slices or (), slice_fingerprint)
         stores.nodes.replace(facts.nodes or (), node_fingerprint)
         stores.namespaces.replace(facts.namespaces or (), namespace_fingerprint)
         stores.pools.replace(facts.objects_of("IPAddressPool") or (), config_fingerprint)
         stores.advertisements.replace(facts.objects_of("L2Advertisement") or (), config_fingerprint)
-        health = node_health.health(facts)
-        self._observer.observe(
+        health = {node: report for node, report in node_health.health(facts).items() if node not in facts.lost}
+        self.observer.observe(
             Speakers(frozenset(health) or members(facts), all_ours(facts), health=health),
             links=(),
             holders=holders(facts),
         )
-        return {key: plan.decide(service, self.world) for key, service in self.world.services.items()}
+        return self.world
 
     @property
     def world(self) -> World:
         """The input of the last election, which all speakers share."""
-        return self._observer.world
+        return self.observer.world
 
 
 def holders(facts: Facts) -> Mapping[IPAddress, NodeName]:

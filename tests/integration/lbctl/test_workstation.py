@@ -15,7 +15,15 @@ import pytest
 
 from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
-from metallb_py.kube.resources import ENDPOINT_SLICES, INGRESSES, L2_ADVERTISEMENTS, NAMESPACES, SECRETS, SERVICE_L2_STATUSES
+from metallb_py.kube.resources import (
+    ENDPOINT_SLICES,
+    INGRESSES,
+    L2_ADVERTISEMENTS,
+    NAMESPACES,
+    NODES,
+    SECRETS,
+    SERVICE_L2_STATUSES,
+)
 from tests.integration.controller.gateways import DEFINITION, LISTENER
 from tests.integration.lbctl.commands import lbctl
 from tests.integration.permissions import allow, create
@@ -203,13 +211,31 @@ async def test_a_change_is_shown_before_it_is_made(
     assert "node n9 not found" in capsys.readouterr().err
 
 
+async def test_what_if_reads_ingresses_and_names_what_it_cannot_know(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    where = ("--kubeconfig", str(cluster.server.kubeconfig))
+    await cluster.client.create(NODES, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "spare"}})
+    spec = {"defaultBackend": {"service": {"name": "shop", "port": {"number": 80}}}}
+    ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "shop"}, "spec": spec}
+    await cluster.client.create(INGRESSES, ingress, namespace="default")
+    for namespace, names in (("default", ["shop", "web"]), ("other", [])):
+        assert await lbctl("what-if", "node/spare", "-n", namespace, "-o", "json", *where) == 2
+        forecast = json.loads(capsys.readouterr().out)
+        assert [(row["name"], row["outage"]) for row in forecast["outages"]] == [(name, "unknown") for name in names]
+        (gap,) = forecast["gaps"]
+        assert "speakers" in gap
+    assert await lbctl("what-if", "node/n9", *where) == 2
+    assert "node n9 not found" in capsys.readouterr().err
+
+
 async def test_a_tenant_sees_its_namespace_and_the_rest_is_unknown(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await cluster.add(NAMESPACES, "team")
     await allow(cluster, "dev", {"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}, namespace="team")
     where = ("--kubeconfig", str(cluster.server.kubeconfig), "--as", "dev")
-    for command in ("who 192.168.20.20", "peers", "pools", "status", "explain default/web", "what-if node n1 down"):
+    for command in ("who 192.168.20.20", "peers", "pools", "status", "explain default/web", "what-if node n1 down", "what-if"):
         assert await lbctl(*command.split(), "-n", "team", *where) == 2, command
         assert not re.search(r"\bno |not found", capsys.readouterr().out, re.IGNORECASE), command
     assert await lbctl("explain", "team/web", *where) == 1

@@ -49,7 +49,7 @@ def check(cluster: Cluster, clients: Clients, at: float) -> Iterator[Finding]:
         if not reach.serving_nodes(cluster, service):
             continue
         explanation = by_key[f"default/{service.name}"]
-        true_nodes = _announcers(service, clients)
+        true_nodes = announcers(service, clients)
         if _named_nodes(service, explanation) != true_nodes:
             detail = f"it is announced by {sorted(true_nodes)}, but: {explanation.sentence}"
             yield Finding("lbctl explain names the wrong nodes", detail, at, service.name)
@@ -78,7 +78,7 @@ def _justified_codes(cluster: Cluster) -> set[str]:
     return codes
 
 
-def _announcers(service: Service, clients: Clients) -> set[str]:
+def announcers(service: Service, clients: Clients) -> set[str]:
     """Return the nodes in the clients' neighbor cache, or those from which the router has a route."""
     router = service.pool.router
     if router is None:

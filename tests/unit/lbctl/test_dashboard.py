@@ -43,7 +43,7 @@ def html(facts: Facts) -> str:
 
 def test_page_has_all_sections() -> None:
     found = Elements(html(cluster_with()))
-    assert found.count["table"] == 3  # Pools, addresses and speakers; there is no BGPPeer, and nothing happened.
+    assert found.count["table"] == 4  # Pools, addresses, outages and speakers; there is no BGPPeer, and nothing happened.
     assert "OK: " in found.said
     assert all(one in found.said for one in ("192.0.2.10", "default/web", "public", "n1", "3/3 ready"))
     _, facts = FAULTS["a BGP session is down"]
@@ -113,7 +113,7 @@ def test_revision_follows_page_content(site: DashboardServer) -> None:
 
 def test_unread_tables_are_not_shown_as_empty() -> None:
     said = Elements(html(a_cluster(unread="Service Pod Event BGPPeer IPAddressPool"))).said
-    assert ("UNKNOWN: " in said, said.count("could not be read"), "None." in said) == (True, 5, False)
+    assert ("UNKNOWN: " in said, said.count("could not be read"), "None." in said) == (True, 6, False)
 
 
 def test_data_goes_stale_when_a_refresh_hangs(site: DashboardServer) -> None:

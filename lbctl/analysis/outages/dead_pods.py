@@ -1,0 +1,200 @@
+"""Predicts for how long requests still go to the Pods of a lost node.
+
+The first of these that applies ends it. The speakers' own planners decide on the first two.
+
+1. Traffic steering redirects the requests.
+2. Fast failover sets the Pods to not ready, which needs the control plane.
+3. Kubernetes notices that the node is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from ipaddress import ip_address
+from typing import Final
+
+from msgspec.structs import replace
+
+from config.model import NodeName, ServiceKey
+from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.limits import Cause, Weakness
+from lbctl.analysis.outages.site import Site
+from metallb_py.kernel.netfilter.flows import Frontend
+from metallb_py.kube.objects import Pod
+from speaker import lost_pods
+from speaker.decide.failover_scope import ANNOTATION
+from speaker.steering.avoidance import endpoints
+from speaker.steering.avoidance.cluster_ips import ClusterIpTable
+from speaker.steering.avoidance.endpoints import PodRedirects, Redirects
+from speaker.steering.avoidance.pod_choice import is_ip, listings_of
+
+_TWO_NODES: Final = "Run Pods on two nodes."
+_OPT_IN: Final = f"If its Pods are interchangeable, annotate the Service with {ANNOTATION}=true."
+_COVER: Final = "Let fast failover cover the Pods (docs/how-to/recommended-install.md#choose-the-pods)."
+_RETRY: Final = "Let the ingress controller retry on another Pod."
+_USE_LOCAL: Final = "Set externalTrafficPolicy: Local."
+
+
+class DeadPods:
+    """The Pods of one lost node. Its methods take a Service that has some, for each way in which clients reach them."""
+
+    def __init__(self, site: Site, node: NodeName) -> None:
+        self.services = {key for key in site.services if node in site.ready[key]}
+        self._site = site
+        self._node = node
+        self._features = site.features
+        self._api_loss = site.api_loss(node)
+        self._pod_redirects: dict[NodeName, PodRedirects] = {}
+
+    def of_last_pods(self, key: ServiceKey) -> list[Cause]:
+        """Return the cause if the node has all ready Pods of a Service. The other methods assume that it has not."""
+        if self._site.ready[key].keys() != {self._node}:
+            return []
+        pods = self._site.pods_on(self._node, key)
+        name = self._name(key)
+        because = f"{name} has one Pod" if len(pods) == 1 else f"all Pods of {name} are on {self._node}"
+        can_schedule = len(self._site.nodes) > 1 and self._api_loss is None
+        is_replaced = can_schedule and any(map(_may_move, pods.values()))
+        return [Cause(limits.MINUTES if is_replaced else limits.UNTIL_REPAIR, because, _TWO_NODES)]
+
+    def by_external_ip(self, key: ServiceKey) -> list[Cause]:
+        """Return the causes for the clients of a Service with externalTrafficPolicy Cluster."""
+        objection = self._external_redirects.skipped.get(key)
+        if any(port.protocol == "SCTP" for port in self._site.services[key].spec.ports or ()):
+            objection = "it has an SCTP port"
+        if objection:
+            return self._causes(key, Weakness(self._about(key, objection), _USE_LOCAL))
+        return self._causes(key, self._features.no_avoidance)
+
+    def by_cluster_ip(self, key: ServiceKey) -> list[Cause]:
+        """Return the causes for the clients of a cluster IP."""
+        table = ClusterIpTable(self._site.caches, self._site.pod_table.coverage, {self._node})
+        redirects = None
+        while redirects is None:
+            redirects = table.work(self._site.world)
+        weakness = None
+        if key not in redirects.services:
+            weakness = self._unmarkable(key) or Weakness(f"traffic steering leaves out the cluster IP of {self._name(key)}")
+        return self._causes(key, weakness, self._features.no_cluster_ip_redirects or self._out_of_scope(key))
+
+    def by_pod_ip(self, key: ServiceKey, port_name: str, controller: ServiceKey) -> list[Cause]:
+        """Return the causes for an ingress controller's requests to one port of a backend."""
+        weakness = None
+        survivors = self._site.world.services[controller].ready_nodes.keys() - {self._node}
+        if survivors:
+            # A speaker redirects for a limited number of Pods, so the node with the most is the worst.
+            fullest = max(sorted(survivors), key=self._site.load_balancers_on.__getitem__)
+            weakness = self._unredirected(key, port_name, controller, self._pod_redirects_on(fullest))
+        return self._causes(key, weakness, self._features.no_pod_redirects or self._out_of_scope(key))
+
+    def _causes(self, key: ServiceKey, *obstacles: Weakness | None) -> list[Cause]:
+        """Return the causes, given what keeps traffic steering from redirecting."""
+        weaknesses = [obstacle for obstacle in obstacles if obstacle is not None]
+        if not weaknesses:
+            return [self._features.detection]
+        outage, delay = self._until_not_ready(key)
+        if delay is not None and delay not in weaknesses:
+            first = weaknesses[0]
+            weaknesses[0] = Weakness(f"{first.because}, and {delay.because}", first.remedy or delay.remedy)
+        return [weakness.costs(outage) for weakness in weaknesses]
+
+    def _until_not_ready(self, key: ServiceKey) -> tuple[limits.Outage, Weakness | None]:
+        """Return how long the Pods stay ready endpoints, and what delays that."""
+        if self._site.services[key].spec.publish_not_ready_addresses:
+            return limits.UNTIL_REPAIR, Weakness(f"{self._name(key)} has publishNotReadyAddresses", "Remove that field.")
+        if self._api_loss is not None:
+            return limits.UNTIL_REPAIR, self._api_loss
+        if self._node in self._site.api_servers:
+            return limits.NODE_NOT_READY_WITH_NEW_LEADER, Weakness(f"{self._node} runs an API server")
+        unmarked = self._features.no_marks or self._out_of_scope(key) or self._unmarkable(key)
+        return (limits.NODE_NOT_READY if unmarked else limits.MARKED), unmarked
+
+    def _out_of_scope(self, key: ServiceKey) -> Weakness | None:
+        return None if key in self._site.world.services else self._features.narrow_scope
+
+    def _unmarkable(self, key: ServiceKey) -> Weakness | None:
+        """Return why fast failover would leave one of the Pods ready."""
+        namespace = self._site.services[key].metadata.namespace
+        for name, pod in self._site.pods_on(self._node, key).items():
+            candidate = self._candidates.get((namespace, name))
+            if candidate is None:
+                return Weakness(f"fast failover does not cover {self._name(key)}", _COVER)
+            if candidate.objection:
+                return Weakness(candidate.objection, _COVER)
+            if pod is None:
+                return Weakness(f"the Pods of {self._name(key)} could not be read, and may have state")
+            if lost_pods.pod_objection(candidate, pod):
+                state = "is a StatefulSet" if lost_pods.in_stateful_set(pod) else "has a volume claim"
+                return Weakness(f"{self._name(key)} {state}", _OPT_IN)
+        return None
+
+    def _unredirected(
+        self, key: ServiceKey, port_name: str, controller: ServiceKey, redirects: PodRedirects
+    ) -> Weakness | None:
+        """Return why an ingress controller's connections to one of the Pods would not be redirected."""
+        # Clients have redirects only in their own IP families, and use no other.
+        versions = {client.version for client, _ in redirects.pairs}
+        wanted = {frontend for frontend in self._frontends(key, port_name) if frontend.address.version in versions}
+        if controller in redirects.client_services and wanted and wanted <= redirects.backends.keys():
+            return None
+        pods = self._site.pods_on(self._node, key)
+        if unmarkable := self._unmarkable(key):
+            # A StatefulSet that opts in gets only marks, and those wait for the control plane.
+            is_stateful_set = any(map(lost_pods.in_stateful_set, filter(None, pods.values())))
+            gains_nothing = is_stateful_set and self._node in self._site.api_servers
+            return Weakness(unmarkable.because, _RETRY) if gains_nothing else unmarkable
+        service = self._site.services[key]
+        if service.is_headless:
+            return Weakness(f"{self._name(key)} is headless", _RETRY)
+        for name in pods:
+            if objection := redirects.skipped.get(f"{service.metadata.namespace}/{name}"):
+                return Weakness(self._about(key, objection), _RETRY)
+        return Weakness(f"traffic steering does not redirect from {self._name(controller)} to {self._name(key)}", _RETRY)
+
+    def _frontends(self, key: ServiceKey, port_name: str) -> Iterator[Frontend]:
+        """Yield the IPs and ports of the Pods, for one port of their Service."""
+        for endpoint_slice in self._site.caches.slices_of(key):
+            numbers = [port.port for port in endpoint_slice.ports or () if port.port and (port.name or "") == port_name]
+            for listing in listings_of(key, [endpoint_slice], only_on=self._node):
+                if listing.ready and is_ip(listing.address):
+                    yield from (Frontend(ip_address(listing.address), "tcp", number) for number in numbers)
+
+    def _pod_redirects_on(self, survivor: NodeName) -> PodRedirects:
+        if survivor not in self._pod_redirects:
+            table = self._site.pod_table
+            table.reset()
+            self._pod_redirects[survivor] = table.update(replace(self._site.world, me=survivor), {self._node}, set())
+        return self._pod_redirects[survivor]
+
+    @cached_property
+    def _external_redirects(self) -> Redirects:
+        site = self._site
+        by_service = {}
+        for key in self.services & site.world.services.keys():
+            addresses = site.world.services[key].addresses
+            redirects = endpoints.redirects_of(site.services[key], addresses, site.caches.slices_of(key), {self._node})
+            if redirects is not None:
+                by_service[key] = redirects
+        return endpoints.combine(by_service)
+
+    @cached_property
+    def _candidates(self) -> Mapping[tuple[str, str], lost_pods.Candidate]:
+        slices = [endpoint_slice for key in self.services for endpoint_slice in self._site.caches.slices_of(key)]
+        candidates = self._site.pod_table.coverage.candidates(self._node, set(), slices, self._site.world)
+        return {(candidate.namespace, candidate.name): candidate for candidate in candidates}
+
+    def _name(self, key: ServiceKey) -> str:
+        return self._site.services[key].metadata.name
+
+    def _about(self, key: ServiceKey, objection: str) -> str:
+        """Return a planner's objection, with the Service's name in place of "it"."""
+        first_word, _, rest = objection.partition(" ")
+        return f"{self._name(key)} {rest}" if first_word == "it" else objection
+
+
+def _may_move(pod: Pod | None) -> bool:
+    """Return whether Kubernetes replaces a dead node's Pod. It does not for a StatefulSet, and a volume may stay attached."""
+    if pod is None or lost_pods.has_claim(pod):
+        return False
+    return any(owner.kind == "ReplicaSet" for owner in pod.metadata.owner_references or ())

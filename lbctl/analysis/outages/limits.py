@@ -1,0 +1,81 @@
+"""The lengths of outages. A test compares the limits with those in docs/explanation/disruptions.md."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import IntEnum, auto
+from typing import Final
+
+
+class Length(IntEnum):
+    """The kind of an outage's length, from the best to the worst."""
+
+    NONE = auto()
+    SECONDS = auto()
+    UNKNOWN = auto()
+    MINUTES = auto()
+    """Until Kubernetes has evicted a Pod, by default after 5 minutes, and has started another."""
+    UNTIL_REPAIR = auto()
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Outage:
+    """For how long new requests may fail, even if only some of them do."""
+
+    length: Length
+    seconds: float | None = None
+    """The upper limit, if there is one."""
+
+    def __str__(self) -> str:
+        if self.length is Length.SECONDS:
+            return f"up to {self.seconds:g} s"
+        return self.length.name.lower().replace("_", " ")
+
+    def exceeds(self, limit_s: float) -> bool:
+        """Return whether it is known that it may last longer."""
+        if self.seconds is None:
+            return self.length is not Length.UNKNOWN
+        return self.seconds > limit_s
+
+
+def up_to(seconds: float) -> Outage:
+    """Return an outage with this limit."""
+    return Outage(Length.SECONDS, round(seconds, 2))
+
+
+NO_OUTAGE: Final = Outage(Length.NONE, 0)
+UNKNOWN: Final = Outage(Length.UNKNOWN)
+MINUTES: Final = Outage(Length.MINUTES)
+UNTIL_REPAIR: Final = Outage(Length.UNTIL_REPAIR)
+
+FAST_DETECTION: Final = up_to(1.5)
+PATIENT_DETECTION: Final = up_to(4)
+FORWARDED: Final = up_to(3)
+"""Traffic steering waits out a pause before it moves UDP flows and the shares of direct server return."""
+MARKED: Final = up_to(5)
+"""Fast failover sets a Pod to not ready, and that reaches its clients."""
+NODE_NOT_READY: Final = up_to(56)
+NODE_NOT_READY_WITH_NEW_LEADER: Final = up_to(74)
+MARGIN_S: Final = 1
+"""What the limits add to a timer that detects the loss, such as the BGP hold time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Weakness:
+    """A reason why a failover is slow, and the change that removes it. Remedies name no object, so that they can be grouped."""
+
+    because: str = ""
+    remedy: str = ""
+
+    def costs(self, outage: Outage) -> Cause:
+        """Return it as the cause of an outage."""
+        return Cause(outage, self.because, self.remedy)
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """One reason for which requests fail. That of the fastest failover has no text."""
+
+    outage: Outage
+    because: str = ""
+    remedy: str = ""

@@ -1,0 +1,93 @@
+"""The cluster before any node is lost, as the speakers see it."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from config.model import IPAddress, NodeName, ServiceKey
+from config.values import parse_address
+from lbctl.analysis.outages.features import features_of
+from lbctl.analysis.outages.limits import Weakness
+from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
+from lbctl.facts.model import Facts
+from metallb_py.kube.objects import Endpoint, Pod, Service
+from speaker.decide.failover_scope import Scope
+from speaker.lost_pods import DNS_PORT
+from speaker.steering.avoidance.endpoints import endpoints_in
+from speaker.steering.avoidance.pod_table import PodTable
+from speaker.steering.avoidance.workloads import pod_name
+
+_DNS_NAMES: Final = frozenset({"kube-dns", "coredns"})
+_ETCD_MEMBERS_MIN: Final = 3
+"""With fewer, the loss of one leaves no majority."""
+
+
+class Site:
+    """What the forecasts for all nodes share. `caches` and `pod_table` are those of a speaker with the recommended install."""
+
+    def __init__(self, facts: Facts, pods: Mapping[str, Pod]) -> None:
+        speakers = ElectionSimulator(facts)
+        self.world = speakers.observe(facts)
+        self.caches = speakers.observer
+        self.features = features_of(facts)
+        self.services = {ServiceKey(service.key): service for service in facts.visible_services}
+        self.nodes = sorted(self.world.cluster.nodes)
+        self.api_servers = {node for node in self.nodes if self.caches.stores.runs_api_server(node)}
+        self.dns = [key for key, service in self.services.items() if _is_cluster_dns(service)]
+        self.pod_table = PodTable(self.caches, Scope.ALL, lb_class(facts), self.caches.failures.isolate)
+        self.load_balancers_on = Counter(node for service in self.world.services.values() for node in service.ready_nodes)
+        self.ready: dict[ServiceKey, dict[str | None, list[Endpoint]]] = defaultdict(dict)
+        """The ready endpoints, by Service and node."""
+        self.forwarded_ips = _forwarded_ips(facts)
+        self._pods = pods
+        for key in self.services:
+            for endpoint in endpoints_in(self.caches.slices_of(key)):
+                if endpoint.is_ready:
+                    self.ready[key].setdefault(endpoint.node_name, []).append(endpoint)
+        self._sample_workloads()
+
+    def api_loss(self, node: NodeName) -> Weakness | None:
+        """Return the weakness if no API server works without a node. etcd is taken to run beside the servers."""
+        if node in self.api_servers and len(self.api_servers) < _ETCD_MEMBERS_MIN:
+            return Weakness(f"the control plane fails with {node}", "Run the control plane on three nodes.")
+        return None
+
+    def pods_on(self, node: NodeName, key: ServiceKey) -> dict[str, Pod | None]:
+        """Return a Service's ready Pods on a node, by name; None for one that was not read."""
+        names = map(pod_name, self.ready[key].get(node, ()))
+        return {name: self._pod(key, name) for name in names}
+
+    def _pod(self, service: ServiceKey, name: str) -> Pod | None:
+        return self._pods.get(f"{self.services[service].metadata.namespace}/{name}")
+
+    def _sample_workloads(self) -> None:
+        workloads = self.pod_table.workloads
+        workloads.changed(self.services)
+        while unread := workloads.next_unread(self.world):
+            workloads.record(unread, self._pod(unread.service, unread.pod))
+
+
+def _forwarded_ips(facts: Facts) -> Mapping[str, set[IPAddress]]:
+    """Return the IPs whose packets other nodes forward to each node: after a move, or for direct server return."""
+    tables: list[Mapping[str, Iterable[str]]] = []
+    for status in facts.speakers.values():
+        if status.steering:
+            tables.append(status.steering.forwarded)
+        if status.direct_server_return:
+            tables.append(status.direct_server_return.shares)
+    by_node = defaultdict(set)
+    for table in tables:
+        for text, nodes in table.items():
+            ip = parse_address(text)
+            for node in nodes:
+                by_node[node].add(ip)
+    return by_node
+
+
+def _is_cluster_dns(service: Service) -> bool:
+    labels = service.metadata.labels or {}
+    has_name = service.metadata.name in _DNS_NAMES or labels.get("k8s-app") in _DNS_NAMES
+    has_port = any(port.port == DNS_PORT for port in service.spec.ports or ())
+    return service.metadata.namespace == "kube-system" and has_name and has_port and not service.is_headless

@@ -1,0 +1,62 @@
+"""Reads what a forecast of outages needs beside the facts: the Ingresses and Pods of all namespaces."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from lbctl.facts.collect import collect_facts
+from lbctl.facts.model import Facts
+from lbctl.output.terminal import report_progress
+from lbctl.routes import read
+from lbctl.routes.model import Ingress, Listed
+from metallb_py.kube.client import KubeClient
+from metallb_py.kube.errors import KubeError
+from metallb_py.kube.objects import Pod
+from metallb_py.kube.resources import PODS
+
+
+@dataclass(frozen=True, slots=True)
+class Applications:
+    """The Ingresses, and the Pods by namespace/name; None if those could not be listed."""
+
+    ingresses: Listed[Ingress] = field(default_factory=Listed)
+    pods: Mapping[str, Pod] | None = None
+
+
+UNREAD: Final = Applications()
+
+
+def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
+    """Return the facts and the applications.
+
+    Raises:
+        CommandError: nothing could be read.
+    """
+    applications = UNREAD
+
+    async def read_applications(client: KubeClient, facts: Facts) -> Facts:
+        nonlocal applications
+        report_progress(f"lbctl {options.subcommand}: reading Ingresses and Pods")
+        ingresses = await read.ingresses(client, options.namespace)
+        applications = Applications(ingresses, await _pods(client))
+        return facts
+
+    facts = collect_facts(options, read_applications)
+    return facts, applications
+
+
+async def _pods(client: KubeClient) -> Mapping[str, Pod] | None:
+    try:
+        listing = await client.list_all(PODS.reduced(_owners_and_volumes))
+    except KubeError:
+        return None
+    return {pod.key: pod for pod in listing.items}
+
+
+def _owners_and_volumes(pod: Pod) -> Pod:
+    return Pod(metadata=replace(pod.metadata, labels=None, annotations=None), spec=replace(pod.spec, containers=None))

@@ -1,0 +1,246 @@
+"""The forecast of `lbctl what-if`. tests/simulation/cluster/test_forecasts.py compares it with power cuts."""
+
+import cProfile
+import json
+import pstats
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from lbctl.__main__ import main
+from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.forecast import forecast
+from lbctl.analysis.planners.changes import outcome, with_node
+from lbctl.commands import build_parser
+from lbctl.commands.what_if import render_forecast
+from lbctl.dashboard.page import Freshness, page
+from lbctl.dashboard.view import view
+from speaker.decide.failover_scope import ANNOTATION
+from tests.support.lbctl.sites import CLAIM, SiteBuilder, large_site, small_site
+from tests.support.lbctl.statuses import DOWN, UP
+from tests.support.marks import system
+
+MANUAL = Path(__file__).parents[3] / "docs"
+
+
+def loss_of(name, site, node=None):
+    return next(row.loss for row in site.forecast(node).rows if str(row.subject) == name)
+
+
+def assert_outage(loss, outage, because):
+    assert str(loss.outage) == outage
+    assert because in loss.weakest_link.because
+
+
+@pytest.mark.parametrize(
+    ("row", "basic", "recommended"),
+    [
+        ("<!-- Dead node -->", limits.PATIENT_DETECTION, limits.FAST_DETECTION),
+        ("<!-- Dead node, Cluster -->", limits.NODE_NOT_READY, limits.FAST_DETECTION),
+        ("<!-- Dead node, cluster IP -->", limits.NODE_NOT_READY, limits.FAST_DETECTION),
+        ("`loadBalancerSourceRanges`", limits.NODE_NOT_READY, limits.MARKED),
+        ("<!-- Dead node, forwarded -->", limits.PATIENT_DETECTION, limits.FORWARDED),
+        ("<!-- Dead node, stateful -->", limits.NODE_NOT_READY, limits.NODE_NOT_READY),
+        ("<!-- Dead API server -->", limits.NODE_NOT_READY_WITH_NEW_LEADER, limits.FAST_DETECTION),
+        ("<!-- Dead node, BFD -->", *[limits.up_to(3 + limits.MARGIN_S)] * 2),
+        ("<!-- Dead node, default hold time -->", *[limits.up_to(90 + limits.MARGIN_S)] * 2),
+    ],
+)
+def test_the_limits_are_those_of_the_manual(row, basic, recommended):
+    stated = re.search(rf"{row}[^|\n]*\| (\S+) s \| (\S+) s \|", (MANUAL / "explanation/disruptions.md").read_text())
+    assert tuple(map(float, stated.groups())) == (basic.seconds, recommended.seconds)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "backend", "outage", "because"),
+    [
+        ({}, {}, "up to 1.5 s", ""),
+        ({"nodes": 2}, {}, "up to 1.5 s", ""),
+        ({"control_plane": ["n1"]}, {}, "up to 1.5 s", ""),
+        ({}, {"on": ["n2"]}, "minutes", "shop has one Pod"),
+        ({}, {"on": ["n2", "n2"]}, "minutes", "all Pods of shop are on n2"),
+        ({}, {"on": ["n2"], "owner": "StatefulSet"}, "until repair", "one Pod"),
+        ({"control_plane": ["n2"]}, {"on": ["n2"]}, "until repair", "one Pod"),
+        ({}, {"pod": CLAIM}, "up to 56 s", "shop has a volume claim"),
+        ({}, {"pod": CLAIM, "annotations": {ANNOTATION: "true"}}, "up to 1.5 s", ""),
+        ({}, {"owner": "StatefulSet"}, "up to 56 s", "shop is a StatefulSet"),
+        ({}, {"owner": "StatefulSet", "annotations": {ANNOTATION: "true"}}, "up to 5 s", "StatefulSet"),
+        ({}, {"annotations": {ANNOTATION: "false"}}, "up to 56 s", "opts out"),
+        ({}, {"clusterIP": "None"}, "up to 5 s", "shop is headless"),
+        ({"nodes": 2}, {"sessionAffinity": "ClientIP"}, "up to 56 s", "no majority"),
+        ({}, {"pod": CLAIM, "publishNotReadyAddresses": True}, "until repair", "publishNotReadyAddresses"),
+        ({"control_plane": ["n1", "n2", "n3"]}, {"pod": CLAIM}, "up to 74 s", "runs an API server"),
+        ({"control_plane": ["n1"]}, {"pod": CLAIM}, "until repair", "the control plane fails with n1"),
+        ({"flags": ()}, {}, "up to 56 s", "fast failover is off"),
+        ({"flags": ("--fast-failover", "--traffic-steering")}, {}, "up to 56 s", "only LoadBalancer Services"),
+        ({}, {"on": []}, "unknown", "leads to no Pod"),
+        ({}, {"ports": [{"port": 81}]}, "unknown", "leads to no Pod"),
+        ({}, {"on": [], "type": "ExternalName"}, "up to 1.5 s", ""),
+    ],
+)
+def test_an_ingress_depends_on_its_backend(cluster, backend, outage, because):
+    site = SiteBuilder(**cluster)
+    site.ingress("shop", site.load_balancer("traefik"), **backend)
+    assert_outage(loss_of("ingress/shop", site), outage, because)
+
+
+@pytest.mark.parametrize(
+    ("controller", "outage", "because"),
+    [
+        ({"on": ["n3"]}, "minutes", "traefik has one Pod"),
+        ({"bgp": True}, "up to 91 s", "no BFD"),
+        ({"annotations": {ANNOTATION: "false"}}, "up to 5 s", "does not redirect from traefik"),
+        ({"loadBalancerClass": "example.org/other"}, "unknown", "no IP of this installation"),
+    ],
+)
+def test_an_ingress_depends_on_its_controller(controller, outage, because):
+    site = SiteBuilder()
+    site.ingress("shop", site.load_balancer("traefik", **controller))
+    assert_outage(loss_of("ingress/shop", site), outage, because)
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "report", "outage", "because"),
+    [
+        ("ingress/shop", "fast_failover", {"permitted": False}, "up to 56 s", "LB084"),
+        ("ingress/shop", "fast_failover", {"unanswered": ["n2"]}, "up to 56 s", "LB083"),
+        ("ingress/shop", "steering", {"problem": "no nft", "avoidance_problem": "no nft"}, "up to 5 s", "LB076"),
+        ("ingress/shop", "steering", {"problem": "an older speaker's"}, "up to 5 s", "LB076"),
+        ("ingress/shop", "gossip", {"patience_requested": "frames are dropped"}, "up to 4 s", "frames are dropped"),
+        ("ingress/shop", "gossip", {"profile": ""}, "unknown", "custom timings"),
+        ("ingress/shop", "gossip", {"profile": "compat"}, "up to 16 s", "compat"),
+        ("cluster DNS", "steering", {}, "up to 1.5 s", ""),
+        ("cluster DNS", "steering", {"cluster_ip_problem": "masqueradeAll is on"}, "up to 5 s", "masqueradeAll"),
+        ("cluster DNS", "steering", {"cluster_ip_problem": None}, "up to 5 s", "too old"),
+    ],
+)
+def test_a_feature_counts_only_if_it_works(name, section, report, outage, because):
+    site = small_site()
+    site.statuses["n1"][section] |= report
+    assert_outage(loss_of(name, site), outage, because)
+
+
+@pytest.mark.parametrize(
+    ("peer", "status", "outage"),
+    [
+        ({"holdTime": "9s"}, {}, "up to 10 s"),
+        ({}, {"bgp": {"peers": {"router": UP | {"hold_time_s": 30}}}}, "up to 31 s"),
+        ({}, {"bgp": {"peers": {"router": UP | {"hold_time_s": 0}}}}, "until repair"),
+        ({}, {"bgp": {"peers": {"router": DOWN}}}, "none"),
+        ({"bfdProfile": "slow"}, {}, "up to 4 s"),
+        ({"bfdProfile": "slow"}, {"bfd": {"down": {"router": "no answer"}}}, "up to 91 s"),
+        (
+            {"bfdProfile": "slow"},
+            {"bfd": {"sessions": [{"path": {"peer": "192.0.2.1"}, "transmit_interval_ms": 2e3}]}},
+            "up to 7 s",
+        ),
+    ],
+)
+def test_a_router_keeps_routes_for_the_negotiated_time(peer, status, outage):
+    site = small_site()
+    site.peer |= peer
+    site.statuses["n1"] |= status
+    assert str(loss_of("svc/dns", site, "n1").outage) == outage
+
+
+@pytest.mark.parametrize(("control_plane", "remedy"), [((), "annotate"), (("n1", "n2", "n3"), "retry")])
+def test_a_stateful_set_is_told_to_opt_in_only_where_that_helps(control_plane, remedy):
+    site = SiteBuilder(control_plane=control_plane)
+    site.ingress("shop", site.load_balancer("traefik"), owner="StatefulSet")
+    assert remedy in loss_of("ingress/shop", site).weakest_link.remedy
+
+
+def test_the_manual_shows_the_output_in_80_columns(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    render_forecast(small_site().forecast(), None, "text")
+    table, _, _ = capsys.readouterr().out.partition("\n\n")
+    assert table in (MANUAL / "how-to/predict-outages.md").read_text()
+
+
+def test_a_node_without_a_session_is_no_successor():
+    site = SiteBuilder()
+    site.load_balancer("web", bgp=True, on=["n1", "n2"])
+    site.statuses["n2"]["bgp"] = {"peers": {"router": DOWN}}
+    assert_outage(loss_of("svc/web", site), "until repair", "no other node can announce web")
+
+
+def test_the_preview_of_a_dead_node_does_not_elect_it_from_the_health_reports():
+    site = SiteBuilder()
+    site.load_balancer("web", policy="Cluster")
+    loss = loss_of("svc/web", site)
+    facts = site.facts()
+    (effect,) = outcome(facts, with_node(facts, loss.node, "down")).effects
+    assert effect.after.node == loss.successors.layer2 != loss.node
+
+
+def test_unread_pods_count_as_stateful_and_pass_no_limit():
+    site = SiteBuilder()
+    site.ingress("shop", site.load_balancer("traefik"))
+    predicted = forecast(site.facts(), replace(site.applications(), pods=None))
+    assert_outage(predicted.rows[0].loss, "up to 56 s", "could not be read")
+    assert render_forecast(predicted, 60, "text") == 2
+
+
+@pytest.mark.parametrize(("node", "limit_s", "status"), [(None, None, 0), (None, 3600, 1), ("n1", 90, 1), ("n1", 91, 0)])
+def test_it_fails_only_above_a_given_limit(node, limit_s, status):
+    assert render_forecast(small_site().forecast(node), limit_s, "json") == status
+
+
+def test_no_limit_passes_without_evidence():
+    site = SiteBuilder()
+    assert render_forecast(site.forecast(), 60, "text") == 2
+    site.load_balancer("web")
+    assert render_forecast(site.forecast(), 60, "text") == 0
+    assert render_forecast(forecast(replace(site.facts(), statuses=()), site.applications()), 60, "text") == 2
+    site.load_balancer("idle", on=[])
+    assert render_forecast(site.forecast(), 60, "text") == 2
+
+
+def test_json_has_the_successors_and_the_remedy(capsys):
+    render_forecast(small_site().forecast(), None, "json")
+    rows = {row["name"]: row for row in json.loads(capsys.readouterr().out)["outages"]}
+    assert rows["dns"]["successors"] == {"layer2": None, "bgp": {"router": ["n2", "n3"]}}
+    expected = {
+        "kind": "Ingress",
+        "worst_nodes": ["n2"],
+        "outage": "minutes",
+        "outage_s": None,
+        "remedy": "Run Pods on two nodes.",
+    }
+    assert expected.items() <= rows["wiki"].items()
+
+
+def test_the_dashboard_shows_the_forecast_and_warns_of_nothing_in_it():
+    site = small_site()
+    facts = site.facts()
+    shown = view(facts, site.applications())
+    assert shown.findings == view(facts).findings
+    html = page(shown, Freshness("1", "12:00:00", 0))
+    assert all(text in html for text in ("wiki has one Pod", "Run Pods on two nodes.", "up to 91 s", "other dependencies"))
+
+
+@pytest.mark.parametrize("words", ["n1", "node", "node/", "svc/web", "node/n1 down", "node n1 down --fail-above 5"])
+def test_wrong_arguments_get_a_remedy(words, capsys):
+    assert main(["what-if", *words.split()]) == 2
+    assert re.search("use node/NAME|omit down", capsys.readouterr().err)
+
+
+def test_a_flag_may_stand_between_the_words():
+    options = build_parser(["what-if"]).parse_args(["what-if", "node", "-o", "json", "n1", "--context", "lab", "down"])
+    assert (options.node, options.state) == ("n1", "down")
+
+
+@system
+def test_work_grows_in_proportion_to_the_services_and_progress_is_reported():
+    calls = {}
+    for services in (100, 400):
+        site = large_site(services)
+        steps = []
+        profile = cProfile.Profile()
+        profile.runcall(forecast, site.facts(), site.applications(), None, steps.append)
+        calls[services] = pstats.Stats(profile).total_calls
+        assert len(steps) == 20
+    assert calls[400] < 4.4 * calls[100]
