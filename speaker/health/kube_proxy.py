@@ -28,6 +28,8 @@ STUCK_POLLS: Final = 3
 SYNC_METRICS: Final = b"kubeproxy_sync_proxy_rules_"
 _LAST_SYNC: Final = re.compile(rb"^%blast_timestamp_seconds(\S*) [1-9]" % SYNC_METRICS, re.MULTILINE)
 """Captures the labels of a time that is set. Before a sync it is 0, or missing."""
+_MASQUERADE_ALL: Final = re.compile(rb'"[Mm]asqueradeAll": *(true|false)')
+_CLUSTER_CIDR: Final = re.compile(rb'"[Cc]lusterCIDRs?": *\[?"[^"]')
 
 
 class Result(Enum):
@@ -58,6 +60,16 @@ class FirstSync(Enum):
     DONE = auto()
     UNKNOWN = auto()
     """It runs, and has no metrics that tell."""
+
+
+class Masquerading(Enum):
+    """The clients of a cluster IP whose source IP kube-proxy replaces, apart from a Pod that reaches itself."""
+
+    ALL = auto()
+    OUTSIDE_CLUSTER_CIDR = auto()
+    NO_CLUSTER_CIDR = auto()
+    """None, unless it recognizes Pods in another way."""
+    UNKNOWN = auto()
 
 
 class _Body(msgspec.Struct, rename="camel"):
@@ -95,6 +107,16 @@ def parse_metrics(content: bytes, health: Result) -> FirstSync:
     if health is Result.BOTH_SYNCED and len(synced_families) == 1:
         return FirstSync.ONLY_IPV6 if b"IPv6" in synced_families[0] else FirstSync.ONLY_IPV4
     return FirstSync.DONE
+
+
+def parse_config(content: bytes) -> Masquerading:
+    """Classify kube-proxy's /configz. It is searched as text, because the settings' places depend on the version and mode."""
+    masquerade_all = _MASQUERADE_ALL.findall(content)
+    if not masquerade_all:
+        return Masquerading.UNKNOWN
+    if b"true" in masquerade_all:
+        return Masquerading.ALL
+    return Masquerading.OUTSIDE_CLUSTER_CIDR if _CLUSTER_CIDR.search(content) else Masquerading.NO_CLUSTER_CIDR
 
 
 class ProxyCheck:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -14,14 +13,12 @@ from metallb_py.kernel import local_http
 from metallb_py.kernel.local_http import Response
 from metallb_py.kernel.timer import timeout_without_stalls
 from speaker.health import kube_proxy
-from speaker.health.kube_proxy import FirstSync, Result
+from speaker.health.kube_proxy import FirstSync, Masquerading, Result
 
 HEALTHZ_PORT: Final = 10256
 METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 _METRICS_PATH: Final = "/metrics"
-_MASQUERADE_ALL: Final = re.compile(rb'"[Mm]asqueradeAll": *(true|false)')
-"""Matches the setting in any section, because its place depends on kube-proxy's version and mode."""
 
 HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
 """Requests a path from a host and port on this node."""
@@ -74,13 +71,12 @@ class ProxyClient:
             return FirstSync.UNKNOWN
         return kube_proxy.parse_metrics(response.body, health)
 
-    async def get_masquerade_all(self) -> bool | None:
-        """Return the proxy's masqueradeAll setting; None if it does not tell."""
+    async def get_masquerading(self) -> Masquerading:
+        """Return which clients of a cluster IP the proxy masquerades."""
         response = await self._get_locally(METRICS_PORT, "/configz")
         if isinstance(response, Result):
-            return None
-        values = _MASQUERADE_ALL.findall(response.body)
-        return b"true" in values if values else None
+            return Masquerading.UNKNOWN
+        return kube_proxy.parse_config(response.body)
 
     async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
         """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""

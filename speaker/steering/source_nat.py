@@ -1,4 +1,4 @@
-"""Finds out whether kube-proxy lets Pods keep their source IP through a cluster IP, as the redirects of cluster IPs do."""
+"""Finds out whether kube-proxy masquerades the same clients of a cluster IP as the redirects do: the node, but not its Pods."""
 
 from __future__ import annotations
 
@@ -6,30 +6,34 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from speaker.health.kube_proxy import Masquerading
 from speaker.health.proxy_client import METRICS_PORT, ProxyClient
 
 RETRY_S: Final = 2.0
 REFRESH_S: Final = 30.0
-UNKNOWN: Final = f"kube-proxy does not show its masqueradeAll setting at localhost:{METRICS_PORT}/configz"
-MASQUERADES_ALL: Final = "kube-proxy has masqueradeAll"
+_OBJECTIONS: Final = {
+    Masquerading.ALL: "kube-proxy has masqueradeAll",
+    Masquerading.OUTSIDE_CLUSTER_CIDR: "",
+    Masquerading.NO_CLUSTER_CIDR: "kube-proxy has no clusterCIDR",
+    Masquerading.UNKNOWN: f"kube-proxy does not show its settings at localhost:{METRICS_PORT}/configz",
+}
 
 
 class SourceNatCheck:
-    """Follows kube-proxy's masqueradeAll setting. Keep run() running; it calls `changed` when `objection` has changed."""
+    """Follows kube-proxy's source NAT settings. Keep run() running; it calls `changed` when `objection` has changed."""
 
     def __init__(self, proxy: ProxyClient, changed: Callable[[], None]) -> None:
-        self.objection = UNKNOWN
-        """Why a redirect could give a Pod another source IP than kube-proxy does; empty if it cannot."""
+        self.objection = _OBJECTIONS[Masquerading.UNKNOWN]
+        """Why a redirect could give a client another source IP than kube-proxy does; empty if it cannot."""
         self._proxy = proxy
         self._changed = changed
 
     async def run(self) -> None:
         """Poll until cancelled. The last answer stands while kube-proxy restarts, as its rules do."""
         while True:
-            before = self.objection
-            masquerades_all = await self._proxy.get_masquerade_all()
-            if masquerades_all is not None:
-                self.objection = MASQUERADES_ALL if masquerades_all else ""
-            if self.objection != before:
+            masquerading = await self._proxy.get_masquerading()
+            is_known = masquerading is not Masquerading.UNKNOWN
+            if is_known and self.objection != _OBJECTIONS[masquerading]:
+                self.objection = _OBJECTIONS[masquerading]
                 self._changed()
-            await asyncio.sleep(RETRY_S if masquerades_all is None else REFRESH_S)
+            await asyncio.sleep(REFRESH_S if is_known else RETRY_S)

@@ -18,7 +18,6 @@ from lab.harness.site import Site, apply_manifests
 from lab.network.setns import inside
 from lab.network.topology import CONTROL_PLANE, IPTABLES, NFTABLES
 from lab.waiting import TIMEOUT_S, wait_for
-from speaker.steering.source_nat import MASQUERADES_ALL
 from tests.support.labs import running_lab
 from tests.support.marks import long
 
@@ -171,7 +170,7 @@ def test_open_connections_survive_an_outage(site: Site, outage_s: float) -> None
 
 def test_nothing_is_redirected_if_kube_proxy_masquerades_all(site: Site) -> None:
     def has_reported() -> bool:
-        return any(MASQUERADES_ALL in log.read_text() for log in site.paths.logs.glob("*speaker*"))
+        return any("kube-proxy has masqueradeAll" in log.read_text() for log in site.paths.logs.glob("*speaker*"))
 
     with masquerade_all(site), events.isolate(site, [VICTIM]):
         wait_for(has_reported, "the speaker's warning")

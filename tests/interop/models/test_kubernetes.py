@@ -17,7 +17,7 @@ from metallb_py.kernel.netfilter.flows import Flow
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import DAEMON_SETS, ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
-from speaker.health.kube_proxy import FirstSync, Result
+from speaker.health.kube_proxy import FirstSync, Masquerading, Result
 from speaker.health.proxy_client import ProxyClient
 from tests.interop.models.programs import running_program
 from tests.interop.peers import US, wired
@@ -52,10 +52,10 @@ async def api_with_nodes(folder: Path) -> AsyncIterator[tuple[Server, KubeClient
 
 
 @contextmanager
-def kube_proxy(kubeconfig: Path, mode: str) -> Iterator[None]:
+def kube_proxy(kubeconfig: Path, mode: str, *extra_flags: str) -> Iterator[None]:
     leave_host_alone = ("--conntrack-max-per-core=0", "--oom-score-adj=0")
     flags = (f"--kubeconfig={kubeconfig}", "--hostname-override=n1", f"--proxy-mode={mode}", *leave_host_alone)
-    with running_program("kube-proxy", *flags):
+    with running_program("kube-proxy", *flags, *extra_flags):
         yield
 
 
@@ -66,9 +66,9 @@ def on_node(script: str) -> str:
 # The first sync.
 
 
-async def answers_of(proxy: ProxyClient) -> tuple[Result, FirstSync | None, bool | None]:
+async def answers_of(proxy: ProxyClient) -> tuple[Result, FirstSync | None, Masquerading]:
     health = await proxy.get_healthz()
-    return health, await proxy.get_first_sync(health), await proxy.get_masquerade_all()
+    return health, await proxy.get_first_sync(health), await proxy.get_masquerading()
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +122,7 @@ async def test_kube_proxy_is_healthy_before_it_has_rules(mode, modeled_answers, 
     async with api_with_nodes(tmp_path) as (server, client):
         act_as_proxy(server.kubeconfig)
         await let_proxy_read(client, "nodes", "servicecidrs")
-        with kube_proxy(server.kubeconfig, mode):
+        with kube_proxy(server.kubeconfig, mode, "--cluster-cidr=10.244.0.0/16"):
             await until(lambda: on_node("ss -Hlt sport 10256"), "the health port")
             await until(lambda: answers(before_sync), "the model's answers before the sync", retry=AssertionError)
             assert not has_rules()

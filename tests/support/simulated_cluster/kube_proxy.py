@@ -25,7 +25,9 @@ FIRST_BACKOFF_S: Final = 0.8
 MAX_BACKOFF_S: Final = 30.0
 """Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
-CONFIG: Final = b'{"kubeproxy.config.k8s.io":{"Linux":{"MasqueradeAll":false}}}'
+CONFIG: Final = (
+    b'{"kubeproxy.config.k8s.io":{"Linux":{"MasqueradeAll":false},"DetectLocal":{"ClusterCIDRs":["10.244.0.0/16"]}}}'
+)
 METRICS: Final = b"""
 kubeproxy_sync_proxy_rules_service_changes_pending 0
 """

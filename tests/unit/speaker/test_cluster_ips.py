@@ -12,7 +12,6 @@ from speaker.decide.world import Node, TrafficPolicy
 from speaker.steering.avoidance import cluster_ips
 from speaker.steering.avoidance.avoider import Avoider
 from speaker.steering.avoidance.endpoints import Redirects
-from speaker.steering.source_nat import MASQUERADES_ALL
 from tests.support.builders_speaker import a_service, a_world
 from tests.unit.speaker.ingress_site import ON_HOST, REPLICA, STATEFUL, WITH_CLAIM, Site, ip
 from tests.unit.speaker.peers import a_table
@@ -186,9 +185,9 @@ def test_without_a_majority_only_a_node_that_shuts_down_is_avoided(site):
 
 
 def test_nothing_is_redirected_if_pods_could_get_another_source_ip(site):
-    site.avoider = Avoider(site, site.table, proxy_objection=lambda: MASQUERADES_ALL)
+    site.avoider = Avoider(site, site.table, proxy_objection=lambda: "masqueradeAll")
     assert not site.chosen()
-    assert site.avoider.redirects.cluster_ips.problem == MASQUERADES_ALL
+    assert site.avoider.redirects.cluster_ips.problem == "masqueradeAll"
 
 
 @pytest.mark.parametrize("has_successor", [True, False])

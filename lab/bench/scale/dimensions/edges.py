@@ -106,7 +106,7 @@ class _Conntrack:
 
 
 async def _ask_kube_proxy(*_: object) -> Response:
-    return Response(200, b'{"nodeEligible": true, "masqueradeAll": false}')
+    return Response(200, b'{"nodeEligible": true, "masqueradeAll": false, "clusterCIDR": "10.244.0.0/16"}')
 
 
 def edges_without_io(settings: Settings, client: KubeClient) -> Edges:

@@ -9,7 +9,7 @@ import pytest
 
 from metallb_py.kernel.local_http import BODY_MAX
 from speaker.health import proxy_client
-from speaker.health.kube_proxy import FirstSync, Result
+from speaker.health.kube_proxy import FirstSync, Masquerading, Result
 
 RESPONSES = {
     "length": (b"Content-Length: 2\r\n\r\n{}", Result.SYNCED),
@@ -81,16 +81,19 @@ async def test_the_first_sync_is_found_among_the_metrics_of_an_api_server(monkey
 @pytest.mark.parametrize(
     ("config", "expected"),
     [
-        (b'{"Linux":{"MasqueradeAll":false}}', False),
-        (b'{"iptables":{"masqueradeAll":false},"nftables":{"masqueradeAll":true}}', True),
-        (b"404 page not found", None),
+        (b'{"Linux":{"MasqueradeAll":false},"DetectLocal":{"ClusterCIDRs":["fd00::/56"]}}', Masquerading.OUTSIDE_CLUSTER_CIDR),
+        (b'{"Linux":{"MasqueradeAll":false},"DetectLocal":{"ClusterCIDRs":null}}', Masquerading.NO_CLUSTER_CIDR),
+        (b'{"IPTables":{"MasqueradeAll":false},"ClusterCIDR":"10.244.0.0/16"}', Masquerading.OUTSIDE_CLUSTER_CIDR),
+        (b'{"IPTables":{"MasqueradeAll":false},"ClusterCIDR":""}', Masquerading.NO_CLUSTER_CIDR),
+        (b'{"iptables":{"masqueradeAll":false},"nftables":{"masqueradeAll":true}}', Masquerading.ALL),
+        (b"404 page not found", Masquerading.UNKNOWN),
     ],
 )
-async def test_masquerade_all_is_found_in_any_section(monkeypatch, config, expected):
+async def test_the_source_nat_settings_are_found_in_any_section(monkeypatch, config, expected):
     monkeypatch.setattr(proxy_client, "HEALTHZ_TIMEOUT_S", 180)
     async with serving(chunked(config)) as port:
         monkeypatch.setattr(proxy_client, "METRICS_PORT", port)
-        assert await proxy_client.ProxyClient().get_masquerade_all() is expected
+        assert await proxy_client.ProxyClient().get_masquerading() is expected
 
 
 @pytest.mark.parametrize("path", ["/healthz", "/metrics"])
