@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from typing import Final
 
 from config.text import LINE_MAX
@@ -55,7 +56,11 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
         print(format_message(f"{code}: {remedy}", longest=LINE_MAX))
     if path.status == "FAIL":
         return
-    for line in hop_table.advice(path.hops):
+    hops = []
+    for section in path.sections:
+        tested_by_request = section.explanation is not None
+        hops += [replace(hop, test="") if tested_by_request else hop for hop in section.hops]
+    for line in hop_table.advice(tuple(hops)):
         print(line)
     if survey.routes:
         route = survey.routes[0]

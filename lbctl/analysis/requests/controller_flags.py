@@ -59,7 +59,7 @@ def publish_setting(controller: Controller, entry: Ingress | Gateway, service: s
     if isinstance(entry, Gateway):
         return ", with --providers.kubernetesgateway.statusaddress.service.name and .namespace" if is_traefik else ""
     if is_traefik:
-        return f", with --{_TRAEFIK_PUBLISH}={service}"
+        return f", with --{_TRAEFIK_PUBLISH} set to {service}"
     return f", as ingress-nginx does with --publish-service={service}"
 
 

@@ -74,7 +74,7 @@ MISTAKES = {
     'FAIL LB067 named "www"': ["Ingress", backend(ports=[{"name": "http", "port": 80, "targetPort": "www"}])],
     "FAIL LB200 nginx does not exist": ["Ingress", ingress(ingressClassName="nginx", address="")],
     "WARN LB200 earlier class": ["Ingress", ingress(ingressClassName="nginx")],
-    "FAIL LB201 publishedservice=default/traefik": ["Ingress", ingress(address="")],
+    "FAIL LB201 publishedservice set to default/traefik": ["Ingress", ingress(address="")],
     "FAIL LB201 a/b, which does not": [
         "Ingress",
         ingress(address=""),
@@ -82,7 +82,7 @@ MISTAKES = {
     ],
     "FAIL LB201 of type NodePort": ["Ingress", ingress(address=""), front("", type="NodePort")],
     "FAIL LB005 198.51.100.1": ["Ingress", ingress(address=""), front("", loadBalancerIP="198.51.100.1")],
-    "FAIL LB202 publishedservice=default/traefik": ["Ingress", ingress(address=NODE_IP)],
+    "FAIL LB202 publishedservice set to default/traefik": ["Ingress", ingress(address=NODE_IP)],
     "FAIL LB202 publishes 127.0.0.1": ["Ingress", ingress(address="127.0.0.1")],
     "FAIL LB202 outdated": ["Ingress", ingress(address="192.0.2.19")],
     "FAIL LB206 only namespace team": ["Ingress", ingress(address=""), traefik(f"{PROVIDER}.namespaces", "team")],
