@@ -25,7 +25,7 @@ spec: {ipAddressPools: [dual-stack]}
 """
 
 
-def create_service(cluster: Cluster, name: str, pool: str, **spec: str) -> list[str]:
+def create_service(cluster: Cluster, name: str, pool: str, **spec: object) -> list[str]:
     """Create a Service for the web Pods; return its external IPs."""
     body = {
         "metadata": {"name": name, "annotations": {"metallb.io/address-pool": pool}},
