@@ -112,7 +112,7 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
         paths = max([endpoints.odds(view, address.version, facts), *map(len, routers.values())])
         return Port(
             source_ranges=view.spec.load_balancer_source_ranges or (),
-            advice=pod_ports.judge(view, port, facts).suspicion or fitted(Finding("LB072", ""), facts, view).remedy,
+            advice=pod_ports.judge(view, port, facts).hint or fitted(Finding("LB072", ""), facts, view).remedy,
             paths=paths if facts.has_read("slices", view.key) else None,
             affinity=view.spec.session_affinity == "ClientIP",
         )

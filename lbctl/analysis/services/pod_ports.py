@@ -43,11 +43,6 @@ class PortResult:
     hint: str = ""
     """A guess with its remedy, for what may also be intended."""
 
-    @property
-    def suspicion(self) -> str:
-        """The hint, if it may explain why this very port fails."""
-        return "" if self.state is PortState.OPEN else self.hint
-
 
 def name_of(port: ServicePort) -> str:
     """Return a port as 80/TCP."""
