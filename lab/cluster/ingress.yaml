@@ -54,6 +54,8 @@ spec:
         volumeMounts: [{name: program, mountPath: /traefik, readOnly: true}]
         args:
         - --entrypoints.web.address=:80
+        - --entrypoints.web.asdefault
+        - --entrypoints.tiers.address=:8000  # For lab/harness/two_tiers.py.
         - --providers.kubernetesingress
         - --api.insecure  # lab/cluster/stacked.py reads its list of Pods on port 8080.
         - --global.checknewversion=false

@@ -98,11 +98,12 @@ def _watched_by(cluster: Cluster, pod_ip: str) -> set[str]:
 
 
 def _all_up_to_date(cluster: Cluster) -> bool:
-    """Return whether every node's Traefik has a live watch, and lists the backend's Pods on all nodes."""
+    """Return whether every node's Traefik has a live watch, and lists the Pods of the backend and of any frontend."""
     traefiks = pod_ips(cluster, "ingress")
     backends = pod_ips(cluster, "backend")
     if not traefiks.keys() == backends.keys() == set(cluster.nodes):
         return False
-    if any(traefik_servers(cluster, node, ip) != set(backends.values()) for node, ip in traefiks.items()):
+    servers = {*backends.values(), *pod_ips(cluster, "frontend").values()}
+    if any(traefik_servers(cluster, node, ip) != servers for node, ip in traefiks.items()):
         return False
     return all(_watched_by(cluster, ip) for ip in traefiks.values())

@@ -20,7 +20,7 @@ from lab.clients.kubectl import custom_resource
 from lab.cluster import frr, images, stacked
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.cluster.stacked import Placement, Role
-from lab.harness import workloads
+from lab.harness import two_tiers, workloads
 from lab.harness.client import Client, Traffic, clean_for_s
 from lab.harness.site import Site, apply_manifests, load_balancer, usual_owner
 from lab.harness.traffic import Protocol
@@ -50,6 +50,8 @@ DNS: Final = "dns"
 """The target that is asked like a DNS server: each request is one datagram to port 53, from a new source port."""
 NGINX: Final = "nginx"
 """The target that has nginx in place of Traefik."""
+TWO_TIERS: Final = "two-tiers"
+"""The target that has a DNS look-up and a second tier behind Traefik."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,7 @@ _PLAIN: Final = {
     DNS: Setup("default", "Local", app="udp-echo"),
     "bgp-files": Setup("bgp", "Local", app="files"),
     "ingress": Setup("default", "Local", app="ingress"),
+    TWO_TIERS: Setup("default", "Local", app="ingress"),
     NGINX: Setup("default", "Local", app="nginx"),
     "files": Setup("default", "Local", app="files"),
 }
@@ -156,6 +159,8 @@ class Testbed(Site):
             cluster.apply(_udp_echo())
         if apps & {"ingress", "nginx"}:
             cluster.deploy_ingress()
+        if TWO_TIERS in targets:
+            two_tiers.deploy(cluster)
         self.choose_victim()
 
     @property
@@ -296,6 +301,8 @@ def _service(name: str, ip: str) -> dict[str, Any]:
     port: dict[str, Any] = {"port": _asked(name, ip).port}
     if TARGETS[name].app == "udp-echo":
         port |= {"targetPort": UDP_PORT, "protocol": "UDP"}
+    if name == TWO_TIERS:
+        port["targetPort"] = two_tiers.ENTRY_PORT
     return load_balancer(name, TARGETS[name].app, annotations, externalTrafficPolicy=TARGETS[name].policy, ports=[port])
 
 

@@ -19,12 +19,12 @@ from lab.bench.support.outage import report, runs
 from lab.bench.support.outage.measurement import Result
 from lab.bench.support.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
 from lab.cluster import downloads
-from lab.harness.testbed import NGINX, TARGETS, UDP
+from lab.harness.testbed import NGINX, TARGETS, TWO_TIERS, UDP
 
 DOWNLOAD: Final = downloads.for_cluster
 LEFT_OUT: Final = {
     "metallb": (*BGP, NGINX, *DIRECT_RETURN),
-    "fast-failover": ("ingress", NGINX, *DIRECT_RETURN),
+    "fast-failover": ("ingress", TWO_TIERS, NGINX, *DIRECT_RETURN),
     "default": (NGINX, *DIRECT_RETURN),
 }
 """MetalLB's native BGP mode has no BFD, fast-failover alone does nothing for Pods behind an ingress controller, and direct server

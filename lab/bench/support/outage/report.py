@@ -13,13 +13,14 @@ from lab.bench.support.outage.measurement import OTHER, Result
 from lab.bench.support.outage.scenarios import PRODUCTS, SCENARIOS
 from lab.bench.support.table import spread
 from lab.cluster.stacked import Role
-from lab.harness.testbed import NGINX, RATE
+from lab.harness.testbed import NGINX, RATE, TWO_TIERS
 
 ROWS: Final = {
     "on that node, `Local`": ("l2-local",),
     "on that node": ("l2-cluster", "nic-cluster"),
     "on other nodes": ("l2-elsewhere", "l2-third", "nic-elsewhere", "nic-third"),
     "on that node, ingress controller": ("ingress",),
+    "on that node, ingress controller, two tiers and DNS": (TWO_TIERS,),
     "on that node, nginx": (NGINX,),
     "on that node, direct server return": ("direct-l2-local",),
     "on that node, direct server return, ingress controller": ("direct-ingress",),

@@ -14,7 +14,7 @@ from lab.bench.support.testbed import Testbed
 from lab.cluster.handle import NAMESPACE
 from lab.cluster.stacked import Role
 from lab.harness import events
-from lab.harness.testbed import DNS, NGINX, TIMEOUT_S
+from lab.harness.testbed import DNS, NGINX, TIMEOUT_S, TWO_TIERS
 from lab.network.topology import CONTROL_PLANE
 from lab.waiting import wait_for
 
@@ -151,7 +151,7 @@ _recommended: Final = partial(_lasting, watch_s=15, limit_s=70, products=("recom
 _behind_ingress: Final = partial(
     _lasting,
     fault=Testbed.power_cut,
-    targets=("ingress", NGINX),
+    targets=("ingress", TWO_TIERS, NGINX),
     watch_s=12,
     limit_s=120,
     layout="stacked",
