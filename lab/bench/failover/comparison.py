@@ -1,8 +1,7 @@
 """The manual's comparison of both installs with MetalLB, in turns: `make compare`.
 
 Each turn has new clusters to itself. MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and
-`speaker`. The tables are written to comparison.md in the output directory. The first under each heading can be pasted
-into docs/reference/figures.md.
+`speaker`. The tables are written to comparison.md in the output directory, for docs/reference/figures.md.
 """
 
 from __future__ import annotations
@@ -11,10 +10,9 @@ import argparse
 import math
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import median_high
 from typing import Final, NamedTuple
 
 from lab.bench.support import arguments, products, table
@@ -25,7 +23,7 @@ from lab.bench.support.outage.routed import HOLD_TIME_S
 from lab.bench.support.outage.scenarios import INGRESS_VICTIMS, LAYOUTS, SCENARIOS
 from lab.bench.support.table import spread
 from lab.cluster import downloads
-from lab.harness.testbed import BFD_MS, DNS
+from lab.harness.testbed import BFD_MS, DNS, TWO_TIERS
 from lab.paths import LabError
 
 DOWNLOAD: Final = downloads.for_cluster
@@ -93,19 +91,22 @@ FAILOVER: Final = Section(
     ),
 )
 INGRESS: Final = Section(
-    introduction="## Behind an ingress controller\n\nThree nodes also run the control plane and Traefik, and one loses power.",
+    introduction=(
+        "## Behind an ingress controller\n\n"
+        "Three nodes also run the control plane, Traefik, DNS and two tiers of Pods, and one loses power."
+    ),
     subject="the dead node",
     rows=(
-        Row("leads kube-controller-manager, and announces the IP", "ingress-leader", "ingress"),
-        Row("runs the API server that Traefik watches", "ingress-watched", "ingress"),
-        Row("does neither", "ingress-neither", "ingress"),
+        Row("leads kube-controller-manager, and announces the IP", "ingress-leader", TWO_TIERS),
+        Row("runs the API server that Traefik watches", "ingress-watched", TWO_TIERS),
+        Row("does neither", "ingress-neither", TWO_TIERS),
     ),
 )
 ROUTED: Final = Section(
     introduction=(
         "## BGP as a client sees it\n\n"
-        f"All columns have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
-        f"The second is the recommended install with BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
+        f"All have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
+        f"The recommended install has BFD at 3 x {BFD_MS} ms, graceful restart and direct server return.\n"
         "MetalLB's FRR mode has the same BFD and graceful restart, and runs this host's FRR."
     ),
     subject="event",
@@ -128,8 +129,8 @@ LAYER2: Final = Mode(
 )
 BGP: Final = Mode(
     columns={
-        "default": "default",
-        "recommended": "BFD, graceful restart, direct server return",
+        "default": "basic install",
+        "recommended": "recommended install",
         "metallb": "MetalLB, native mode",
         "metallb-frr": "MetalLB, FRR mode",
     },
@@ -225,43 +226,25 @@ def _wait_until_idle() -> None:
 
 def tables(mode: Mode, results: Sequence[Result]) -> str:
     """Return the tables of all sections, and then the host's load."""
-    parts = [_section_tables(section, mode.columns, results) for section in mode.sections]
+    parts = [_section_table(section, mode.columns, results) for section in mode.sections]
     loads = {heading: _load(mode, results, product) for product, heading in mode.columns.items()}
     parts.append(table.by_column("the host", loads))
     return "\n".join(parts)
 
 
-def _section_tables(section: Section, headings: Mapping[str, str], results: Sequence[Result]) -> str:
-    """Return the manual's table, and then tables with the ranges of its figures."""
-    with_connections = [row for row in section.rows if row.target != DNS]
-
-    def of_rows(title: str, rows: Sequence[Row], text: Callable[[Row, list[Result]], str]) -> str:
-        columns = {}
-        for product, heading in headings.items():
-            columns[heading] = {row.title: text(row, row.cell(results, product)) for row in rows}
-        return table.by_column(title, columns)
-
-    parts = (
-        f"{section.introduction}\n",
-        of_rows(section.subject, section.rows, _medians),
-        of_rows("seconds lost", section.rows, lambda _, cell: spread(map(_lost_s, cell), "s")),
-        of_rows("connections broken", with_connections, lambda _, cell: spread(run.broken for run in cell)),
-        of_rows("longest wait", with_connections, lambda _, cell: spread(map(_longest_wait_s, cell), "s")),
-    )
-    return "\n".join(parts)
+def _section_table(section: Section, headings: Mapping[str, str], results: Sequence[Result]) -> str:
+    events = {}
+    for row in section.rows:
+        events[row.title] = {heading: _figures(row, row.cell(results, product)) for product, heading in headings.items()}
+    return f"{section.introduction}\n\n{table.by_measure(section.subject, events)}"
 
 
-def _medians(row: Row, cell: Sequence[Result]) -> str:
-    """Return "seconds lost / broken connections / longest wait". Of two runs, the worse one counts for each figure."""
-    if not cell:
-        return table.NOT_RUN
-    lost_s = median_high(_lost_s(run) for run in cell)
-    lost = "no recovery" if math.isinf(lost_s) else f"{lost_s:g} s"
-    if row.target == DNS:
-        return lost
-    broken = median_high(run.broken for run in cell)
-    wait_s = median_high(_longest_wait_s(run) for run in cell)
-    return f"{lost} / {broken} / {wait_s:g} s"
+def _figures(row: Row, cell: Sequence[Result]) -> dict[str, str]:
+    figures = {"seconds lost": spread(map(_lost_s, cell))}
+    if row.target != DNS:
+        figures["connections broken"] = spread(run.broken for run in cell)
+        figures["longest wait (s)"] = spread(map(_longest_wait_s, cell))
+    return figures
 
 
 def _load(mode: Mode, results: Sequence[Result], product: str) -> dict[str, object]:

@@ -23,7 +23,7 @@ COMPONENTS: Final = {"default": (), "fast-failover": ("fast-failover",), "recomm
 """Our installs, each with its components of manifests/components."""
 METALLB: Final = "metallb"
 METALLB_WITH_FRR: Final = "metallb-frr"
-COMPARED: Final = {"default": "default", "recommended": "recommended install", METALLB: "MetalLB"}
+COMPARED: Final = {"default": "basic install", "recommended": "recommended install", METALLB: "MetalLB"}
 """The usual columns of a table, each with its heading."""
 
 

@@ -1,6 +1,7 @@
 """How benchmarks print their results: as Markdown tables, which can be pasted into the manual.
 
-A Report has a line for each result, with its target. Samples and by_column() have a column for each product.
+A Report has a line for each result, with its target. Samples and by_column() have a column for each product, and
+by_measure() has one for each measure.
 """
 
 from __future__ import annotations
@@ -116,8 +117,22 @@ def by_column(title: str, columns: Mapping[str, Mapping[str, object]]) -> str:
     return "\n".join(lines) + "\n"
 
 
+def by_measure(title: str, events: Mapping[str, Mapping[str, Mapping[str, str]]]) -> str:
+    """Return a table from each event's products and their named figures. Only an event's first line names it."""
+    measures = dict.fromkeys(name for products in events.values() for figures in products.values() for name in figures)
+    lines = [head(title, "load balancer", *measures)]
+    for event, products in events.items():
+        for label, product in itertools.zip_longest([event], products, fillvalue=""):
+            cells = [products[product].get(name, "") for name in measures]
+            lines.append(line(label, product, *cells))
+    return "\n".join(lines) + "\n"
+
+
 def spread(values: Iterable[float], unit: str = "", form: str = "") -> str:
-    """Return the median, with the range if the values differ. Of two middle values, the higher one counts."""
+    """Return the median, with the range if the values differ. Two values give only their range.
+
+    Of two middle values, the higher one counts.
+    """
     ordered = sorted(values)
     if not ordered:
         return NOT_RUN
@@ -125,9 +140,13 @@ def spread(values: Iterable[float], unit: str = "", form: str = "") -> str:
     text = _text(middle, form)
     if unit and math.isfinite(middle):
         text += f" {unit}"
-    if ordered[0] < ordered[-1]:
-        text += f" ({_text(ordered[0], form)} to {_text(ordered[-1], form)})"
-    return text
+    lowest = _text(ordered[0], form)
+    highest = _text(ordered[-1], form)
+    if lowest == highest:
+        return text
+    if len(ordered) == 2:
+        return f"{lowest} to {text}"
+    return f"{text} ({lowest} to {highest})"
 
 
 def _text(value: object, form: str = "") -> str:

@@ -29,9 +29,24 @@ ROWS: Final = {
     "BGP": ("bgp-cluster", "routed-cluster"),
 }
 """The rows of a fault. Of several targets, the worst in each run counts."""
+_FURTHER_MEASURES: Final[dict[str, Callable[[Result], float | None]]] = {
+    "longest wait (s)": lambda one: one.longest_wait_s,
+    "UDP flows moved": lambda one: one.udp_moved,
+    "UDP flows unanswered": lambda one: None if one.udp_moved is None else one.udp_silent,
+    "broken for another reason": lambda one: one.breaks.get(OTHER),
+    "error pages": lambda one: one.errors,
+    "marked after (s)": lambda one: one.marked_s,
+    "dropped by Traefik after (s)": lambda one: one.dropped_s,
+}
+"""Each gives None for a run that did not measure it."""
+CHARTED: Final = {
+    ("ingress-leader", TWO_TIERS): "the leading control plane node loses power (ingress controller, two tiers, DNS)",
+    ("power", "l2-cluster"): "the announcing node loses power (layer 2, externalTrafficPolicy: Cluster)",
+}
+"""The chart shows the first of these scenarios and targets that was measured."""
 TOLERANCE_S: Final = 0.5
-SECONDS: Final = 60
-LEFT, SECOND_WIDTH, PANEL_HEIGHT, BAR_HEIGHT = 60, 11, 105, 70
+SECONDS: Final = 80
+LEFT, SECOND_WIDTH, PANEL_HEIGHT, BAR_HEIGHT = 60, 9, 105, 70
 
 Cell = Sequence[Sequence[Result]]
 """The runs of one product in a row, each with the results of the row's targets."""
@@ -43,16 +58,16 @@ def runs(results: Sequence[Result], *key: str) -> list[Result]:
 
 
 def tables(results: Sequence[Result]) -> str:
-    """Return a table of lasting and one of passing faults, the rows in which the default is worse than MetalLB, and the load."""
+    """Return a table of lasting and one of passing faults, where the basic install is worse than MetalLB, and the load."""
     products = [one for one in PRODUCTS if any(result.product == one for result in results)]
     lines, worse = [], []
     for lasting in (True, False):
-        lines.append(table.head("lasting fault" if lasting else "passing fault", "IP", *map(PRODUCTS.__getitem__, products)))
+        events = {}
         for fault, ip, cells in _rows(results, lasting=lasting):
-            lines.append(table.line(fault, ip, *(text_of(cells[one]) for one in products)))
+            events[f"{fault}; IP {ip}"] = {PRODUCTS[one]: _figures(cells[one]) for one in products}
             if _is_worse(cells["default"], cells["metallb"]):
                 worse.append(f"Worse than MetalLB: {fault}, IP {ip}")
-        lines.append("")
+        lines.append(table.by_measure("lasting fault" if lasting else "passing fault", events))
     for product in products:
         loads = [one.load for one in results if one.product == product]
         lines.append(f"Load average, {PRODUCTS[product]}: median {median(loads):.1f}, highest {max(loads):.1f}")
@@ -88,28 +103,24 @@ def _is_worse(ours: Cell, theirs: Cell) -> bool:
 
 
 def text_of(cell: Cell) -> str:
-    """Return the medians of seconds lost, connections broken, the longest wait and UDP flows, each with its range if the runs differ."""
+    """Return a cell's figures in one line."""
+    return ", ".join(f"{measure}: {figure}" for measure, figure in _figures(cell).items())
+
+
+def _figures(cell: Cell) -> dict[str, str]:
+    """Return what the runs have measured, by the heading of its column."""
     if not cell:
-        return table.NOT_RUN
+        return {"seconds lost": table.NOT_RUN}
     lost_s = _lost_s(cell)
     recovered = median_high(lost_s) < math.inf
-    parts = [spread(lost_s, "s", ".2f") if recovered else f"{_failing_percent(cell):.0f} % keep failing"]
-    parts.append(spread(_broken(cell), "broken"))
-    if waits_s := _worst(cell, lambda one: one.longest_wait_s):
-        parts.append(f"longest wait {spread(waits_s, 's', '.1f')}")
-    if moved := _worst(cell, lambda one: one.udp_moved):
-        parts.append(spread(moved, "UDP flows moved"))
-    if any(silent := _worst(cell, lambda one: one.udp_silent)):
-        parts.append(spread(silent, "unanswered"))
-    if any(unexplained := _worst(cell, lambda one: one.breaks.get(OTHER))):
-        parts.append(spread(unexplained, "broken for another reason"))
-    if any(errors := _worst(cell, lambda one: one.errors)):
-        parts.append(spread(errors, "error pages"))
-    if marked_s := _worst(cell, lambda one: one.marked_s):
-        parts.append(f"marked after {spread(marked_s, 's', '.1f')}")
-    if dropped_s := _worst(cell, lambda one: one.dropped_s):
-        parts.append(f"dropped by Traefik after {spread(dropped_s, 's', '.1f')}")
-    return ", ".join(parts)
+    figures = {
+        "seconds lost": spread(lost_s) if recovered else f"{_failing_percent(cell):.0f} % keep failing",
+        "connections broken": spread(_broken(cell)),
+    }
+    for measure, read in _FURTHER_MEASURES.items():
+        if values := _worst(cell, read):
+            figures[measure] = spread(values)
+    return figures
 
 
 def _worst(cell: Cell, figure: Callable[[Result], float | None]) -> list[float]:
@@ -126,15 +137,15 @@ def _failing_percent(cell: Cell, last_s: float = 8) -> float:
 
 def chart(results: Sequence[Result]) -> str:
     """Return the failed connections of each second after a power cut: a panel for the median run of each product."""
-    parts = [
-        _text(LEFT, 20, "Failed connections after the announcing node loses power (layer 2, externalTrafficPolicy: Cluster)")
-    ]
+    measured = {(one.scenario, one.target) for one in results}
+    shown = max(CHARTED, key=lambda key: key in measured)
+    parts = [_text(LEFT, 20, f"Failed connections after {CHARTED[shown]}")]
     base, width = 30, SECONDS * SECOND_WIDTH
     for product, title in PRODUCTS.items():
-        if not (found := runs(results, product, "power", "l2-cluster")):
+        if not (found := runs(results, product, *shown)):
             continue
         run, base = sorted(found, key=lambda one: one.lost_s)[len(found) // 2], base + PANEL_HEIGHT
-        parts.append(f'<g font-weight="bold">{_text(LEFT, base - BAR_HEIGHT - 8, f"{title}: {len(run.failed_at)} failed")}</g>')
+        parts.append(f'<g font-weight="bold">{_text(LEFT, base - BAR_HEIGHT - 8, f"{title}: {run.lost_s:g} s lost")}</g>')
         for y, label in ((base, "0"), (base - BAR_HEIGHT, "100 %")):
             parts += [f'<path d="M{LEFT} {y}h{width}" stroke="#ccc"/>', _text(LEFT - 6, y + 4, label, "end")]
         failed = Counter(int(at) for at in run.failed_at if at < SECONDS)

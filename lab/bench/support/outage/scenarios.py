@@ -19,9 +19,9 @@ from lab.network.topology import CONTROL_PLANE
 from lab.waiting import wait_for
 
 PRODUCTS: Final = {
-    "default": "metallb-py",
-    "fast-failover": "metallb-py with fast-failover",
-    "recommended": "metallb-py, recommended install",
+    "default": "basic install",
+    "fast-failover": "fast failover alone",
+    "recommended": "recommended install",
     "metallb": "MetalLB",
     "metallb-frr": "MetalLB, FRR mode",
 }

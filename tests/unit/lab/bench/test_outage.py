@@ -17,9 +17,20 @@ RELEASED = msgspec.json.decode(
 )
 
 
+def first_row(results: list[Result]) -> dict[str, str]:
+    head, _, row, *_ = (line.strip("| ").split(" | ") for line in report.tables(results).splitlines())
+    return dict(zip(head, row, strict=True))
+
+
 def test_a_result_of_an_earlier_release_claims_no_wait_and_no_udp_flows() -> None:
     assert RELEASED.proxy_mode == "iptables"
-    assert "| on other nodes | 0.10 s, 4 broken |" in report.tables([RELEASED])
+    assert first_row([RELEASED]) == {
+        "lasting fault": "a node loses power; IP on other nodes",
+        "load balancer": "recommended install",
+        "seconds lost": "0.1",
+        "connections broken": "4",
+        "error pages": "0",
+    }
 
 
 def test_a_cell_has_the_median_over_the_runs_of_the_worst_target() -> None:
@@ -29,12 +40,21 @@ def test_a_cell_has_the_median_over_the_runs_of_the_worst_target() -> None:
         for target, runs in measured.items()
         for wait_s, moved in runs
     ]
-    assert "4 broken, longest wait 2.0 s (1.0 to 3.0), 2 UDP flows moved (0 to 9) |" in report.tables(results)
+    row = first_row(results)
+    assert (row["longest wait (s)"], row["UDP flows moved"]) == ("2 (1 to 3)", "2 (0 to 9)")
 
 
 def test_udp_flows_that_stay_unanswered_are_shown_although_they_did_not_move() -> None:
     result = msgspec.structs.replace(RELEASED, udp_moved=0, udp_silent=7)
-    assert "0 UDP flows moved, 7 unanswered |" in report.tables([result])
+    row = first_row([result])
+    assert (row["UDP flows moved"], row["UDP flows unanswered"]) == ("0", "7")
+
+
+def test_the_chart_shows_the_two_tier_site_if_that_was_measured() -> None:
+    power_cut = msgspec.structs.replace(RELEASED, target="l2-cluster")
+    two_tiers = msgspec.structs.replace(RELEASED, scenario="ingress-leader", target="two-tiers", failed_at=[0.1] * 10)
+    assert "recommended install: 0.1 s lost" in report.chart([power_cut])
+    assert "recommended install: 0.5 s lost" in report.chart([power_cut, two_tiers])
 
 
 def test_a_break_is_the_dead_nodes_only_if_it_had_accepted_the_connection_or_could_have_had_the_request() -> None:
