@@ -908,6 +908,13 @@ _ALL: Final = (
         "Add the port to that Service, or use one that it has.",
         Symptom.NONE,
     ),
+    Code(
+        "LB212",
+        "Backend speaks only HTTPS",
+        "The controller sends plain HTTP to Pods that expect TLS. Clients get 400 or 502.",
+        "Let the controller use TLS to the backend, or let the application serve plain HTTP.",
+        Symptom.NONE,
+    ),
 )
 
 CODES: Final[Mapping[str, Code]] = {code.number: code for code in _ALL}

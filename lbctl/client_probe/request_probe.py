@@ -98,7 +98,7 @@ def _with_url(survey: Survey, facts: Facts) -> Survey:
 
     def interest(rule: Rule) -> tuple[bool, int]:
         sections = follow(with_only(rule), facts).sections
-        return not rule.conditional, sum(section.fails for section in sections)
+        return not rule.needs, sum(section.fails for section in sections)
 
     rule = max(route.rules, key=interest)
     url = example.url_for(survey.entries[0], rule, with_only(rule), facts)

@@ -9,6 +9,7 @@ from typing import Final
 
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.requests.path import RequestPath, Stage
+from lbctl.analysis.requests.results import some
 from lbctl.client_probe.request import Exchange, Phase
 from lbctl.client_probe.verdict import Verdict
 from lbctl.routes.model import Ingress, Survey
@@ -128,6 +129,8 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
         return Finding("LB210", "the URL redirects to itself", advice)
     if not _has_failed(exchange):
         return None
+    backends = [backend for route in survey.routes for backend in route.backends]
+    needs = [need for route in survey.routes for rule in route.rules for need in rule.needs]
     guess = _GUESSES.get(_symptom(exchange), "")
     text = "the controller is reached, so it or the backend fails the request"
     if exchange.phase is Phase.TLS:
@@ -140,6 +143,10 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
         guess = f"port {url.port} leads to another protocol's port, or {_PROXY_PROTOCOL}"
     elif not any(exchange.address in controller.addresses for controller in path.controllers):
         text = f"the server at {exchange.address} fails the request"
+    elif _symptom(exchange) in {502, 504} and backends:
+        text = f"the controller is reached, but no answer comes from backend {some(backends)}"
+    elif exchange.status == 404 and needs:
+        guess = f"the rule did not match, because it needs its {some(needs)}"
     sentences = [*_hints(survey, path), *_annotations(survey.entries, path)]
     if exchange.status == 404 and ip_of(url.host) and not survey.routes:
         guess = "the rules need a host name in the URL"

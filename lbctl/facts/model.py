@@ -192,6 +192,8 @@ class PodPort:
     on_ip: Attempt = Attempt.NOT_MADE
     may_be_filtered: bool = False
     """Whether a NetworkPolicy may be why the API server was refused."""
+    only_https: bool = False
+    """Whether it has rejected a plain request, and answered one with TLS. Only the backends of routes get the second."""
 
     @property
     def target(self) -> str:

@@ -2,6 +2,7 @@
 
 There are two ways into a Pod. A port-forward connects to localhost inside it, and sends nothing. The API server's proxy connects
 to the Pod's IP, as kube-proxy does, but sends `GET /`. So it is used only for web ports, and where localhost has refused.
+Any port behind a route counts as a web port.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
+from http import HTTPStatus
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
@@ -43,6 +45,18 @@ class _Backend(NamedTuple):
     number: int
 
 
+class _Reply(NamedTuple):
+    """The result of a request through the API server. `status` is the Pod's own, if it has sent one."""
+
+    attempt: Attempt
+    status: int | None = None
+
+    @property
+    def understood(self) -> bool:
+        """Whether the Pod speaks the request's protocol. An HTTPS server answers plain HTTP with 400, or not at all."""
+        return self.status not in {None, HTTPStatus.BAD_REQUEST}
+
+
 async def read(
     client: KubeClient, facts: Facts, key: str, used: Collection[int | str] = (), *, web_requests: bool = True
 ) -> tuple[PodPort, ...]:
@@ -62,7 +76,10 @@ async def read(
     names = sorted({backend.pod for backend in backends})
     lists = await asyncio.gather(*(_declared(client, namespace, name) for name in names))
     declared = dict(zip(names, lists, strict=True))
-    attempts = [_try(client, namespace, backend, declared[backend.pod], web_requests=web_requests) for backend in backends]
+    attempts = [
+        _try(client, namespace, backend, declared[backend.pod], web_requests=web_requests, behind_route=bool(used))
+        for backend in backends
+    ]
     tried = await asyncio.gather(*attempts)
     if any(result.on_ip is Attempt.REFUSED for result in tried):
         may_be_filtered = await _may_have_policies(client, namespace)
@@ -125,24 +142,29 @@ async def _declared(client: KubeClient, namespace: str, name: str) -> tuple[str,
 
 
 async def _try(
-    client: KubeClient, namespace: str, backend: _Backend, declared: tuple[str, ...], *, web_requests: bool
+    client: KubeClient, namespace: str, backend: _Backend, declared: tuple[str, ...], *, web_requests: bool, behind_route: bool
 ) -> PodPort:
     port = backend.port
     result = PodPort(f"{port.port}/{port.protocol}", backend.pod, backend.number, declared)
     if port.protocol != "TCP":
         return result
-    is_web_port = port.port in WEB_PORTS or port.name.startswith("http")
+    is_web_port = behind_route or port.port in WEB_PORTS or port.name.startswith("http")
     if is_web_port and web_requests:
         on_localhost = asyncio.create_task(_on_localhost(client, namespace, backend))
-        result = replace(result, on_ip=await _on_ip(client, namespace, backend))
+        plain = await _on_ip(client, namespace, backend)
+        result = replace(result, on_ip=plain.attempt)
         if result.on_ip is not Attempt.ACCEPTED:
             return replace(result, on_localhost=await on_localhost)
         on_localhost.cancel()  # It would wait for a refusal.
         await asyncio.wait([on_localhost])
+        if behind_route and not plain.understood:
+            with_tls = await _on_ip(client, namespace, backend, "https")
+            return replace(result, only_https=with_tls.understood)
         return result
     result = replace(result, on_localhost=await _on_localhost(client, namespace, backend))
     if result.on_localhost is Attempt.REFUSED:
-        return replace(result, on_ip=await _on_ip(client, namespace, backend))
+        plain = await _on_ip(client, namespace, backend)
+        return replace(result, on_ip=plain.attempt)
     return result
 
 
@@ -161,21 +183,22 @@ def _is_own_connection(error: KubeError) -> bool:
     return "forward" not in error.message or "no response from" in error.message
 
 
-async def _on_ip(client: KubeClient, namespace: str, backend: _Backend) -> Attempt:
-    path = f"{PODS.path(namespace=namespace, name=backend.pod)}:{backend.number}/proxy/"
+async def _on_ip(client: KubeClient, namespace: str, backend: _Backend, scheme: str = "") -> _Reply:
+    name = f"{scheme}:{backend.pod}" if scheme else backend.pod
+    path = f"{PODS.path(namespace=namespace, name=name)}:{backend.number}/proxy/"
     try:
         async with asyncio.timeout(LIMIT_S), client.stream(Request("GET", path, follows_redirects=False), 2 * LIMIT_S):
-            return Attempt.ACCEPTED
+            return _Reply(Attempt.ACCEPTED, HTTPStatus.OK)
     except TimeoutError:
-        return Attempt.NO_RESULT
+        return _Reply(Attempt.NO_RESULT)
     except KubeError as error:
-        return _from_proxy(error, backend)
+        if error.reason:  # The Pod's own error page has none.
+            return _Reply(_from_proxy(error, backend))
+        return _Reply(Attempt.ACCEPTED, error.status) if 300 <= error.status < 500 else _Reply(Attempt.NO_RESULT)
 
 
 def _from_proxy(error: KubeError, backend: _Backend) -> Attempt:
-    """Tell the Pod's own error page from an error of the API server, which has a reason."""
-    if not error.reason:
-        return Attempt.ACCEPTED if 300 <= error.status < 500 else Attempt.NO_RESULT
+    """Return what an error of the API server shows about the Pod's port."""
     if isinstance(error, Forbidden):
         return Attempt.FORBIDDEN
     host = f"[{backend.address}]" if ":" in backend.address else backend.address

@@ -117,7 +117,7 @@ def route_for(url: Url, resolved: Collection[str], routing: Routing) -> Route | 
             host_length=len(rule.host),
             right_address=not leads_elsewhere,
             right_scheme=not listeners or any(takes(listener, url) for listener in listeners),
-            unconditional=not rule.conditional,
+            unconditional=not rule.needs,
             exact_path=rule.match is PathMatch.EXACT,
             path_length=0 if rule.match is PathMatch.DEFAULT else len(literal_path(rule)),
             published=bool(addresses),

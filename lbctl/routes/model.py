@@ -46,8 +46,8 @@ class Rule:
     path: str
     match: PathMatch
     backends: tuple[Backend, ...]
-    conditional: bool = False
-    """Whether a request also needs certain headers, query parameters or another method than GET."""
+    needs: tuple[str, ...] = ()
+    """What a request must also have, such as "header cookie", "query parameter id" or "method POST"."""
     has_filters: bool = False
 
     def __str__(self) -> str:

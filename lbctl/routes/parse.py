@@ -91,9 +91,19 @@ def _route_rules(raw: RawObject) -> Iterator[Rule]:
         backends = tuple(_route_backends(rule, raw.metadata.namespace))
         for match in objects_at(rule, "matches") or [{}]:
             how = _MATCHES.get(at(match, "path.type", "PathPrefix"), PathMatch.PATTERN)
-            conditional = bool(match.get("headers") or match.get("queryParams")) or at(match, "method", "GET") != "GET"
+            needs = tuple(_needs(match))
             for host in hosts:
-                yield Rule(host, at(match, "path.value", "/"), how, backends, conditional, bool(rule.get("filters")))
+                yield Rule(host, at(match, "path.value", "/"), how, backends, needs, bool(rule.get("filters")))
+
+
+def _needs(match: Tree) -> Iterator[str]:
+    method = at(match, "method", "GET")
+    if method != "GET":
+        yield f"method {method}"
+    for header in objects_at(match, "headers"):
+        yield f"header {at(header, 'name', '').lower()}"
+    for parameter in objects_at(match, "queryParams"):
+        yield f"query parameter {at(parameter, 'name', '')}"
 
 
 def _route_backends(rule: Tree, namespace: str) -> Iterator[Backend]:

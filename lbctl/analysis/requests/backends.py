@@ -9,7 +9,7 @@ from typing import Final
 from controller.gateways.ownership import GROUP
 from lbctl.analysis.explain.explanation import pending_steps
 from lbctl.analysis.explain.hops import ENDPOINTS, Hop, State, port_hop
-from lbctl.analysis.requests import controller_flags, policies
+from lbctl.analysis.requests import backend_tls, controller_flags, policies
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.documents.trees import at, objects_at
@@ -43,6 +43,7 @@ def follow(backend: Backend, route: Route, controllers: Sequence[Controller], su
         return
     yield Hop(SERVICE, State.OK, f"{service.spec.type}, with port {backend.port}")
     yield from to_pods(service, ports, facts)
+    yield from backend_tls.protocol(route, controllers, service, ports[0], facts)
     clients = [pod for controller in controllers for pod in controller.pods or ()]
     if blocking := policies.blocking(clients, service, ports[0], survey.policies, facts):
         yield doubtful(

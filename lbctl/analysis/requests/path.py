@@ -169,7 +169,7 @@ class _Walk:
             hops += gateways.parents(route, survey, self._facts)
             if self._has_all_rules(route) and not any(section.fails for section in behind):
                 hops += gateways.references(route)
-        hops += rules.rules(route, survey.routing)
+        hops += rules.rules(route, controllers, survey.routing)
         return [self._section(route, hops), *behind]
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:

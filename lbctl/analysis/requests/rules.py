@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from typing import Final
@@ -10,6 +11,7 @@ from config.text import join_limited
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.routes import matching
+from lbctl.routes.controllers import Controller
 from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule
 from lbctl.routes.url import Url, ip_of
 
@@ -18,17 +20,21 @@ _SPLITTING_ANNOTATIONS: Final = ("/canary", "/router.entrypoints", "/router.prio
 """With these, two Ingresses have the same host and path on purpose."""
 
 
-def rules(route: Route, routing: Routing) -> list[Hop]:
+def rules(route: Route, controllers: Sequence[Controller], routing: Routing) -> list[Hop]:
     """Judge a route's rules. Those without a problem share one hop."""
     if not route.rules:
         return [Hop(RULE, State.NOT_TESTED, "it has no path with a backend", hint="In spec.rules, give the host `http.paths`.")]
-    hops = [_rule(route, rule, routing) for rule in route.rules]
+    hops = [_rule(route, rule, controllers, routing) for rule in route.rules]
     passed = [hop.text for hop in hops if hop.state is State.OK]
     others = [hop for hop in hops if hop.state is not State.OK]
     return [Hop(RULE, State.OK, join_limited(passed, 8)), *others] if passed else others
 
 
-def _rule(route: Route, rule: Rule, routing: Routing) -> Hop:
+def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: Routing) -> Hop:
+    products = {controller.product for controller in controllers}
+    if "header host" in rule.needs and products == {"traefik"}:
+        advice = "Remove that match, and name the host in spec.hostnames."
+        return doubtful(RULE, "LB203", f"{rule} matches on the header Host, which Traefik's header matches do not see", advice)
     if not rule.backends and rule.has_filters:
         return Hop(RULE, State.OK, f"{rule} to a filter")
     if not rule.backends:
@@ -40,8 +46,8 @@ def _rule(route: Route, rule: Rule, routing: Routing) -> Hop:
         advice = "Only one of them gets the requests. Remove the other rule."
         return doubtful(RULE, "LB203", f"{rival} sends {rule} to another backend", advice)
     hop = Hop(RULE, State.OK, f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule} to {some(rule.backends)}")
-    if rule.conditional:
-        return replace(hop, text=f"{hop.text} (only with its method, headers or query)")
+    if rule.needs:
+        return replace(hop, text=f"{hop.text} (only with its {some(rule.needs)})")
     return hop
 
 

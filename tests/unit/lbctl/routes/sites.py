@@ -82,6 +82,11 @@ def http_route(namespace="default", rule=None, conditions=ACCEPTED, hosts=("app.
     return an_object("HTTPRoute", "app", namespace, metadata={"generation": 2}, spec=spec, status=status)
 
 
+def matching_header(name):
+    rule = {"matches": [{"headers": [{"name": name, "value": HOST}]}], "backendRefs": [{"name": "shop", "port": 80}]}
+    return http_route(rule=rule)
+
+
 def site(subject, *changes, resolved=(ADDRESS,)):
     """Return the survey of "Ingress", "HTTPRoute" or a URL, and the facts."""
     usual = (

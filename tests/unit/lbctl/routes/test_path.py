@@ -1,9 +1,12 @@
 """Each mistake on the path of a request gets its own cause and no other, and a healthy path gets none."""
 
+from dataclasses import replace
+
 import pytest
 
 from lbctl.analysis.requests.example import url_for
 from lbctl.analysis.requests.path import follow
+from lbctl.facts.model import Attempt, PodPort
 from lbctl.options import CommandError
 from lbctl.routes.url import parse_url
 from tests.support.lbctl.clusters import ADDRESS, a_service, an_object, endpoints
@@ -18,6 +21,8 @@ from tests.unit.lbctl.routes.sites import (
     http_route,
     ingress,
     ingress_class,
+    matching_header,
+    pod,
     policy,
     site,
     traefik,
@@ -35,6 +40,10 @@ GRANT = {
 }
 UNRESOLVED = {"type": "ResolvedRefs", "status": "False", "reason": "InvalidKind"}
 IS_DEFAULT = {"ingressclass.kubernetes.io/is-default-class": "true"}
+NGINX = pod("traefik", containers=[{"image": "ingress-nginx"}])
+NGINX_TLS = {"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"}
+TRAEFIK_TLS = {"traefik.ingress.kubernetes.io/service.serversscheme": "https"}
+NAMED_HTTPS = [{"name": "https", "port": 80}]
 
 HEALTHY = {
     "plain": ["Ingress"],
@@ -60,6 +69,7 @@ HEALTHY = {
     "pattern": [f"{URL}/api/1", ingress(path="/api(/|$)(.*)", match="ImplementationSpecific")],
     "route": ["HTTPRoute"],
     "listener's host": ["http://a.b.example.org", http_route(hosts=()), gateway(hostname="*.example.org")],
+    "header match": ["HTTPRoute", matching_header("X-Tenant")],
     "redirect": ["HTTPRoute", http_route(rule={"filters": [{"type": "RequestRedirect"}]})],
     "weight 0": ["HTTPRoute", http_route(rule={"backendRefs": [{"name": "shop", "port": 80}, {"name": "gone", "weight": 0}]})],
     "grant": ["HTTPRoute", http_route("team"), OPEN_GATEWAY, an_object("ReferenceGrant", "team", "default", spec=GRANT)],
@@ -89,6 +99,7 @@ MISTAKES = {
     "FAIL LB206 entry point http": ["Ingress", ingress(annotations={f"{ROUTER}.entrypoints": "http"})],
     "FAIL LB206 no middleware": ["Ingress", ingress(annotations={f"{ROUTER}.middlewares": "strip-prefix@kubernetescrd"})],
     "FAIL LB206 ExternalName": ["Ingress", backend(type="ExternalName")],
+    "WARN LB203 the header Host": ["HTTPRoute", matching_header("Host")],
     "WARN LB203 literally": ["Ingress", ingress(path="/*")],
     "WARN LB203 default/old sends": ["Ingress", ingress("old", to="previous")],
     "WARN LB209 default/only": ["Ingress", policy()],
@@ -156,3 +167,23 @@ def test_the_url_that_probe_chooses(changes, url):
 def test_an_invalid_url_is_an_error(text):
     with pytest.raises(CommandError, match="URL"):
         parse_url(text)
+
+
+@pytest.mark.parametrize(
+    ("changes", "setting"),
+    [
+        (["Ingress"], "serversscheme"),
+        (["Ingress", ingress(annotations=NGINX_TLS)], "serversscheme"),
+        (["Ingress", NGINX], "backend-protocol"),
+        (["Ingress", NGINX, ingress(annotations=NGINX_TLS)], None),
+        (["Ingress", backend() | {"metadata": backend()["metadata"] | {"annotations": TRAEFIK_TLS}}], None),
+        (["Ingress", backend(ports=NAMED_HTTPS), endpoints("shop") | {"ports": NAMED_HTTPS}], None),
+        (["HTTPRoute"], None),
+    ],
+)
+def test_an_https_backend_fails_only_if_the_controller_is_known_to_send_plain_http(changes, setting):
+    survey, facts = site(*changes)
+    tried = PodPort("80/TCP", "shop", 8080, on_ip=Attempt.ACCEPTED, only_https=True)
+    path = follow(survey, replace(facts, pod_ports={"default/shop": (tried,)}))
+    assert [finding.code for finding in path.findings] == (["LB212"] if setting else [])
+    assert all(setting in finding.remedy for finding in path.findings)

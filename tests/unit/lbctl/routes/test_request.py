@@ -16,7 +16,7 @@ from lbctl.client_probe.request import Exchange, Phase, send
 from lbctl.client_probe.request_verdict import judge
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
-from tests.unit.lbctl.routes.sites import HOST, front, ingress, policy, site
+from tests.unit.lbctl.routes.sites import HOST, front, ingress, matching_header, policy, site
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -123,3 +123,18 @@ async def test_an_ingress_is_probed_at_its_controllers_ip_with_the_rule_that_is_
     (request,) = requests
     assert request.startswith(b"GET /api ")
     assert [finding.code for finding in report.verdict.findings] == ["LB204"]
+
+
+@pytest.mark.parametrize(
+    ("host", "answer", "said"),
+    [
+        (HOST, {"status": 502}, "from backend default/shop:80"),
+        (HOST, {"timed_out": True}, "from backend default/shop:80"),
+        ("app.example.org", {"status": 404}, "header x-tenant"),
+    ],
+)
+def test_a_failure_without_a_known_cause_names_its_hop(host, answer, said):
+    survey, facts = site(f"http://{host}", matching_header("X-Tenant"))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, **answer), survey, follow(survey, facts), made_up=False)
+    (finding,) = verdict.findings
+    assert said in f"{finding.text} {finding.remedy}"
