@@ -8,6 +8,7 @@ from http.client import responses
 from typing import Final
 
 from lbctl.analysis.findings import Finding, by_severity
+from lbctl.analysis.requests.example import WILDCARD_LABEL
 from lbctl.analysis.requests.path import RequestPath, Stage
 from lbctl.analysis.requests.results import some
 from lbctl.client_probe.request import Exchange, Phase
@@ -65,11 +66,13 @@ def judge(url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, ma
     if all(cause.advisory for cause in causes):
         unexplained = _unexplained(url, exchange, survey, path)
     causes += _certificate(exchange, path)
-    if not survey.resolved:
+    if not survey.resolved and not url.host.startswith(f"{WILDCARD_LABEL}."):
         advice = f"Point it at {exchange.address}, in DNS or in the hosts file."
         causes.append(Finding("LB208", f"{url.host} does not resolve on this machine", advice, advisory=made_up))
     findings, warnings = by_severity([unexplained, *causes] if unexplained else causes)
-    summary = f"{url} answers {outcome(exchange)}" if exchange.status else f"{url} fails: {exchange.error}"
+    bypasses_name = bool(survey.resolved) and exchange.address not in survey.resolved
+    subject = f"{url}, sent to {exchange.address} instead of {some(survey.resolved)}," if bypasses_name else str(url)
+    summary = f"{subject} answers {outcome(exchange)}" if exchange.status else f"{subject} fails: {exchange.error}"
     if not findings:
         return Verdict("WARN" if warnings else "OK", summary, (), warnings)
     if findings[0] is unexplained:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from lbctl.analysis.requests.gateways import used_listeners
 from lbctl.facts.model import Facts
@@ -11,6 +12,9 @@ from lbctl.routes.controllers import WEB_PORTS, controller_of, ports_to, tcp_por
 from lbctl.routes.model import Gateway, Ingress, Rule, Survey
 from lbctl.routes.url import DEFAULT_PORTS, Url
 from metallb_py.kube.objects import Service
+
+WILDCARD_LABEL: Final = "lbctl-probe"
+"""Replaces the * of a host. No client uses that name, so it need not resolve."""
 
 
 def url_for(entry: Ingress | Gateway, rule: Rule, survey: Survey, facts: Facts) -> Url | None:
@@ -29,7 +33,7 @@ def url_for(entry: Ingress | Gateway, rule: Rule, survey: Survey, facts: Facts) 
         port = min(outer, default=listener.port)
         if listener.host and matching.host_matches(host, listener.host, any_depth=True):
             host = listener.host
-    hosts = [host.replace("*", "lbctl-probe")] if host else [*controller.addresses, *entry.addresses]
+    hosts = [host.replace("*", WILDCARD_LABEL)] if host else [*controller.addresses, *entry.addresses]
     return Url(scheme, hosts[0], port, matching.literal_path(rule)) if hosts else None
 
 

@@ -151,7 +151,10 @@ def _mismatch(route: HTTPRoute, parent: Parent, gateway: Gateway, survey: Survey
         existing = some(f"{listener.name} ({listener.protocol} {listener.port})" for listener in gateway.listeners)
         wanted = " on port ".join(str(part) for part in (parent.section, parent.port) if part) or "at all"
         text = f"{gateway} has no HTTP or HTTPS listener {wanted}; it has {existing}"
-        return failed(PARENT, "LB205", text, "Correct the sectionName or port in spec.parentRefs, or add the listener.")
+        advice = "Correct the sectionName or port in spec.parentRefs, or add the listener."
+        if any(listener.protocol in {"http", "https"} for listener in gateway.listeners):
+            advice = "Write the listener's protocol in upper case."
+        return failed(PARENT, "LB205", text, advice)
     for_host = [listener for listener in named if matching.shares_host(listener, route)]
     if not for_host:
         hosts = some(rule.host for rule in route.rules)

@@ -118,6 +118,7 @@ MISTAKES = {
     "FAIL LB205 not for app.example.org": ["HTTPRoute", gateway(hostname="*.example.net")],
     "FAIL LB205 allowedRoutes": ["HTTPRoute", http_route("team", {"filters": [{}]})],
     "FAIL LB205 no ReferenceGrant": ["HTTPRoute", http_route("team"), OPEN_GATEWAY],
+    "FAIL LB205 upper case": ["HTTPRoute", gateway(protocol="http")],
     "FAIL LB205 InvalidKind": ["HTTPRoute", http_route(conditions=[*ACCEPTED, UNRESOLVED])],
     "FAIL LB205 no HTTP listener": ["http://app.example.org", gateway(protocol="HTTPS")],
 }

@@ -16,7 +16,7 @@ from lbctl.client_probe.request import Exchange, Phase, send
 from lbctl.client_probe.request_verdict import judge
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
-from tests.unit.lbctl.routes.sites import HOST, front, ingress, matching_header, policy, site
+from tests.unit.lbctl.routes.sites import HOST, NODE_IP, front, ingress, matching_header, policy, site
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -138,3 +138,13 @@ def test_a_failure_without_a_known_cause_names_its_hop(host, answer, said):
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, **answer), survey, follow(survey, facts), made_up=False)
     (finding,) = verdict.findings
     assert said in f"{finding.text} {finding.remedy}"
+
+
+@pytest.mark.parametrize(
+    ("host", "resolved", "status"), [("lbctl-probe.example.com", (), "OK"), (HOST, (), "WARN"), (HOST, (NODE_IP,), "WARN")]
+)
+def test_a_name_that_misses_the_controller_is_a_warning_unless_lbctl_made_it_up(host, resolved, status):
+    survey, facts = site(f"http://{host}", ingress(host="*.example.com"), resolved=resolved)
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=200), survey, follow(survey, facts), made_up=True)
+    assert verdict.status == status
+    assert (f"instead of {NODE_IP}" in verdict.summary) == bool(resolved)
