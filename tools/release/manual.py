@@ -24,9 +24,7 @@ from config.model import NodeName, ServiceKey
 from controller import metrics as controller_metrics
 from controller import settings as controller_settings
 from controller.decide.ipam.ledger import Ledger
-from lbctl.commands import SUBCOMMANDS, build_parser
 from lbctl.migrate.differences import DIFFERENCES
-from lbctl.options import add_common_flags, add_connection_flags
 from metallb_py.bootstrap.flags import Flag
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.event_reasons import EVENT_REASONS
@@ -49,7 +47,6 @@ def files() -> dict[str, str]:
         "flags.md": flags_page(),
         "metrics.md": metrics_page(),
         "events.md": events_page(),
-        "lbctl-flags.md": lbctl_flags_page(),
         "helm-values.md": values_page(),
         "metallb-edge-cases.md": differences_page(),
     }
@@ -272,85 +269,6 @@ def events_page() -> str:
     rows = ((f"`{reason.name}`", reason.on, reason.when) for reason in EVENT_REASONS)
     lines = table(("reason", "on", "when"), rows)
     return with_generated_end("events.md", "metallb_py/kube/event_reasons.py", lines)
-
-
-def _arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
-    return parser._actions  # noqa: SLF001 - argparse has no other way to list them
-
-
-def _option_names(parser: argparse.ArgumentParser) -> list[str]:
-    return [name for argument in _arguments(parser) for name in argument.option_strings]
-
-
-def _subparsers(parser: argparse.ArgumentParser) -> Mapping[str, argparse.ArgumentParser]:
-    """Return the parsers of the subcommands, by name."""
-    for argument in _arguments(parser):
-        if isinstance(argument, argparse._SubParsersAction):  # noqa: SLF001
-            return argument.choices
-    return {}
-
-
-def _options(parser: argparse.ArgumentParser, known: Iterable[str] = ()) -> Iterator[Sequence[str]]:
-    """Yield a table row for each argument of a parser, except --help and the `known` flags."""
-    omitted = {"--help", *known}
-    for argument in _arguments(parser):
-        if isinstance(argument, argparse._SubParsersAction):  # noqa: SLF001
-            continue
-        if omitted.intersection(argument.option_strings):
-            continue
-        if not argument.help or argument.help == argparse.SUPPRESS:
-            continue
-        names = ", ".join(argument.option_strings)
-        usage = f"{names} {_placeholder(argument)}".strip()
-        yield f"`{usage}`", argument.help.replace("%%", "%")
-
-
-def _placeholder(argument: argparse.Action) -> str:
-    """Return what stands for an argument's value; empty for a switch."""
-    if argument.metavar:
-        return str(argument.metavar)
-    if argument.nargs == 0:
-        return ""
-    if argument.choices:
-        return "|".join(argument.choices)
-    return argument.dest.upper()
-
-
-def lbctl_flags_page() -> str:
-    """Return the page about lbctl's flags."""
-    shared = argparse.ArgumentParser()
-    add_common_flags(shared, "")
-    known = _option_names(shared)
-    access = argparse.ArgumentParser()
-    add_connection_flags(access)
-    connection = _option_names(access)
-    examples: list[str] = []
-    arguments: list[Sequence[str]] = []
-    for command in SUBCOMMANDS:
-        command_parser = _subparsers(build_parser([command]))[command]
-        parsers = list(_subparsers(command_parser).values()) or [command_parser]
-        for parser in parsers:
-            rows = list(_options(parser, known))
-            if not rows:
-                continue
-            epilog = parser.epilog or ""
-            examples.append(f"    {epilog.removeprefix('example: ')}")
-            subcommand = parser.prog.removeprefix("lbctl ")
-            arguments += [(f"`{subcommand}`", *row) for row in rows]
-    return page(
-        "the parsers of lbctl/",
-        "# lbctl flags",
-        "",
-        *examples,
-        "",
-        "Most [lbctl](lbctl.md) subcommands accept kubectl's connection flags (`--kubeconfig`, `--context`, `--as` and so on), and these:",
-        "",
-        *table(("flag", "meaning"), _options(shared, connection)),
-        "",
-        "## Arguments of the subcommands",
-        "",
-        *table(("subcommand", "argument", "meaning"), arguments),
-    )
 
 
 def values_page() -> str:
