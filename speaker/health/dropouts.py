@@ -16,6 +16,8 @@ from speaker.decide.promises import ANSWER_S
 
 MISSED_S: Final = 30.0
 """For this long, a missed member, router or session belongs to the present outage."""
+_REFUTED_WITHIN_S: Final = 0.5
+"""A shorter suspicion may come from a slow link."""
 
 
 class Dropouts:
@@ -41,10 +43,12 @@ class Dropouts:
     def update(self, now: float, *, has_carrier: bool, router_is_silent: bool, hears_nobody: bool) -> None:
         """Reevaluate whether this node's own link has cut it off, from carrier, router replies and the missing members."""
         self._missed_at = {node: at for node, at in self._missed_at.items() if now < at + MISSED_S}
-        states = [self._peers[node].speaker for node in self._missed_at]
-        dead_count = states.count(SpeakerState.DEAD)
+        rows = [self._peers[node] for node in self._missed_at]
+        dead_count = sum(row.speaker is SpeakerState.DEAD for row in rows)
+        suspects = [row for row in rows if row.speaker is SpeakerState.SUSPECTED]
+        unreached_count = sum(now >= row.suspected_at + _REFUTED_WITHIN_S for row in suspects)
         member_count = len(self._peers.names)
-        reached_count = 1 if hears_nobody else member_count  # A mere suspicion may come from a slow link.
+        reached_count = 1 if hears_nobody else member_count - unreached_count
         is_in_minority = 2 * reached_count < member_count + dead_count
 
         if router_is_silent:

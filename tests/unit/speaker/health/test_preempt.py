@@ -90,7 +90,7 @@ def test_a_partition_is_a_dropout_only_with_evidence_against_this_node(others, l
     assert dropouts.has_missed_router(11) is router_is_silent
 
 
-def test_a_suspicion_does_not_put_a_node_in_the_minority():
+def test_only_a_lasting_suspicion_puts_a_node_in_the_minority():
     peers = a_table("bc")
     dropouts = Dropouts(peers)
     for node, event in (("b", PeerEvent.DECLARED_DEAD), ("c", PeerEvent.SUSPECTED)):
@@ -99,6 +99,8 @@ def test_a_suspicion_does_not_put_a_node_in_the_minority():
     dropouts.update(10, has_carrier=True, router_is_silent=True, hears_nobody=False)
     assert not dropouts.is_away
     assert not dropouts.is_dropout("b", 11)
+    dropouts.update(11, has_carrier=True, router_is_silent=True, hears_nobody=False)
+    assert dropouts.is_away
 
 
 def test_a_node_that_is_declared_dead_without_missing_anybody_was_frozen():
