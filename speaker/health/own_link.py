@@ -170,7 +170,7 @@ class OwnLink:
         own = tally.total(by_witness.values())
         if now >= self._counts_until or own.share <= tally.TOLERATED:
             self.loss = None
-        else:
+        elif self.loss is None or not self.loss.is_minority:  # Another node's later fault does not mend this link.
             self.loss = tally.compare(own, self._others_tallies(by_witness)) or self.loss
 
     def _own_tallies(self, now: float) -> dict[str, Tally]:

@@ -15,6 +15,8 @@ TOLERATED: Final = 0.04
 _WORSE_FACTOR: Final = 4
 _EVIDENCE: Final = 9.0
 """The log-likelihood ratio that rules out chance. About one comparison in 100,000 reaches it without a cause."""
+_EVIDENCE_OF_ONE: Final = 7.0
+"""The ratio needed against each node of the majority, which may only have been lucky. More would delay every verdict."""
 
 
 class Tally(msgspec.Struct, frozen=True, array_like=True):
@@ -71,7 +73,7 @@ def compare(own: Tally, others: Mapping[NodeName, Tally]) -> Loss | None:
     if not is_clearly_worse(own, others.values()):
         return None
     lossy = [node for node, other in others.items() if _WORSE_FACTOR * other.share > own.share]
-    better = [node for node, other in others.items() if node not in lossy and _difference(own, other) >= _EVIDENCE]
+    better = [node for node, other in others.items() if node not in lossy and _difference(own, other) >= _EVIDENCE_OF_ONE]
     well = [node for node in better if others[node].share <= TOLERATED]
     majority = (1 + len(others)) // 2 + 1
     if len(well) >= majority:

@@ -186,16 +186,16 @@ def test_a_node_that_only_loses_less_is_not_well():
 
 
 def test_a_short_run_of_luck_does_not_make_a_node_well():
-    assert compare(Tally(4, 6), {"n2": Tally(16, 0), "n3": Tally(16, 0)}) is None
+    assert compare(Tally(4, 6), {"n2": Tally(14, 0), "n3": Tally(14, 0)}) is None
 
 
-def test_a_verdict_of_loss_ends_when_the_majority_turns_out_to_share_it():
+def test_a_verdict_of_loss_stays_when_a_second_node_becomes_lossy():
     pair = Pair()
     pair.run(15, LOSSY, CLEAN)
-    for third, is_minority in ((Tally(70, 0), True), (Tally(30, 20), False)):
+    for third in (Tally(70, 0), Tally(30, 20)):
         pair.own.reported("third", LinkReport({str(GATEWAY): third}, 100), pair.now)
         pair.own.update(pair.now)
-        assert pair.own.loss.is_minority is is_minority
+        assert pair.own.loss.is_minority
 
 
 def test_an_outage_that_nobody_confirms_is_dropped():

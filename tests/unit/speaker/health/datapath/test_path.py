@@ -120,7 +120,7 @@ def test_only_the_node_that_stops_forwarding_is_found(names, service, rounds):
 
 
 def test_packet_loss_between_two_nodes_does_not_make_one_unreachable():
-    chance = random.Random(0)
+    chance = random.Random(0)  # noqa: S311
     network = Network("a b", a_service(ready_on="")).warmed_up()
     seen = network.run(2000, passes=lambda _, other: other == "client" or chance.random() < 0.5)
     assert seen == set()
