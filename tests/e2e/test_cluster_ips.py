@@ -147,6 +147,31 @@ def test_new_connections_reach_the_live_pods_with_the_same_source_ip_and_a_local
             assert cache.recv(1) == b"?"
 
 
+def test_a_resolver_that_retries_from_the_same_port_reaches_a_live_pod(site: Site) -> None:
+    pod = local_pod(site)
+
+    def query(resolver: socket.socket) -> str:
+        resolver.send(b"?")
+        return resolver.recv(99).decode()
+
+    def resolver_of_victim(ip: str) -> socket.socket | None:
+        resolver = stack.enter_context(new_socket(pod, ip, UDP))
+        resolver.connect((ip, DNS_PORT))
+        return resolver if query(resolver).startswith(VICTIM) else None
+
+    def retry_all() -> list[str]:
+        for resolver in resolvers:  # An idle flow would expire by itself.
+            resolver.send(b"?")
+        return [resolver.recv(99).decode() for resolver in resolvers]
+
+    with ExitStack() as stack:
+        ips = cluster_ips(site, "echo")
+        resolvers = [wait_for(partial(resolver_of_victim, ip), "a flow to the victim", retry=OSError) for ip in ips]
+        with without_controller_manager(site), events.isolate(site, [VICTIM]):
+            lines = wait_for(retry_all, "answers to the retries", retry=TimeoutError)
+            assert not any(line.startswith(VICTIM) for line in lines)
+
+
 @pytest.mark.parametrize("outage_s", [1.5, 5, 10])
 def test_open_connections_survive_an_outage(site: Site, outage_s: float) -> None:
     pod = local_pod(site)
