@@ -19,6 +19,7 @@ def drain_the_controller(cluster: Cluster) -> None:
     output = cluster.kubectl("drain", node, "--ignore-daemonsets", "--pod-selector=app=metallb")
     cluster.kubectl("uncordon", node)
     assert f"pod/{pod['metadata']['name']} evicted" in output
+    cluster.wait_installed()  # doctor fails while no controller is ready.
 
 
 def restart_the_speakers(cluster: Cluster) -> None:
