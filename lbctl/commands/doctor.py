@@ -69,9 +69,21 @@ def render(
         _print_for_terminal(results, verbose=output == "wide")
     else:
         _print_for_pipe(results, verbose=output == "wide")
+    _print_untried(facts)
     if any(result.findings for result in results):
         return EXIT_PROBLEM
     return EXIT_OK if conclusive else EXIT_ERROR
+
+
+def _print_untried(facts: Facts) -> None:
+    """Say whose ports were left out. That is no warning, because a healthy cluster may have many Services."""
+    untried = [key for key in pod_ports.only_routed(facts) if key not in facts.pod_ports]
+    if facts.pod_ports and untried:
+        text = (
+            f"not checked: the Pods' ports of {join_limited(untried, 3)}. doctor tries only the first "
+            f"{pod_ports.ROUTED_MAX} BGP Services; `lbctl explain` tries any."
+        )
+        print(format_message(text), file=sys.stderr)
 
 
 def _data(result: CheckResult) -> object:

@@ -87,10 +87,15 @@ async def read(
     return tuple(tried)
 
 
+def only_routed(facts: Facts) -> list[str]:
+    """Return the Services that only BGP advertises."""
+    routed = {announcement.service for announcement in facts.bgp or ()}
+    return sorted(key for key in routed if not facts.about(key).layer2)
+
+
 async def read_routed(client: KubeClient, facts: Facts) -> Mapping[str, tuple[PodPort, ...]]:
     """Try the ports of the first Services that only BGP advertises, because no speaker can probe their IPs."""
-    routed = {announcement.service for announcement in facts.bgp or ()}
-    keys = sorted(key for key in routed if not facts.about(key).layer2)[:ROUTED_MAX]
+    keys = only_routed(facts)[:ROUTED_MAX]
     slots = asyncio.Semaphore(_SERVICES_AT_ONCE)
 
     async def in_turn(key: str) -> tuple[PodPort, ...]:

@@ -107,7 +107,7 @@ def _is_closed(pod: PodPort, *, refused_through_ip: bool) -> bool:
     if pod.on_localhost is Attempt.ACCEPTED:
         return refused_on_ip and refused_through_ip
     if pod.on_localhost is Attempt.REFUSED:
-        return refused_on_ip or refused_through_ip or _is_undeclared(pod)
+        return refused_on_ip or refused_through_ip
     return refused_on_ip and (refused_through_ip or _is_undeclared(pod))
 
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from lbctl.analysis.doctor.probes import Probe
-from lbctl.commands import explain
+from lbctl.commands import doctor, explain
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.network_probes import conclude
-from tests.support.lbctl.clusters import ADDRESS, a_service
+from tests.support.lbctl.clusters import ADDRESS, a_service, announced
 from tests.unit.lbctl.situations import FAULTY, HEALTHY, UDP, event, from_node, owner, pods, routed
 
 ACCEPTED, REFUSED, FORBIDDEN, NO_RESULT = Attempt.ACCEPTED, Attempt.REFUSED, Attempt.FORBIDDEN, Attempt.NO_RESULT
@@ -77,8 +77,23 @@ def test_the_last_event_does_not_repeat_the_diagnosis(run, reason, is_shown):
 
 
 def test_a_wrong_target_port_is_named_with_bgp_too(run):
-    pod = replace(WEB, on_localhost=REFUSED, on_ip=NO_RESULT, declared=("80/TCP",))
+    pod = replace(WEB, on_localhost=REFUSED, on_ip=REFUSED, declared=("80/TCP",))
     assert run(routed(a_service()), pod)["findings"] == run(owner(), pod, node=from_node("refused", "n1"))["findings"] != []
+
+
+def test_an_undeclared_port_that_only_localhost_refuses_is_a_hint(run):
+    """The server may listen only on the Pod's IP, which the API server cannot reach."""
+    result = run(routed(a_service()), replace(WEB, on_localhost=REFUSED, on_ip=NO_RESULT, declared=("80/TCP",)))
+    assert (result["exit"], result["findings"], result["warnings"]) == (0, [], [])
+    assert "targetPort" in result["hops"]["port 80/TCP"]["hint"]
+
+
+@pytest.mark.parametrize(("tried", "is_named"), [(["default/first"], True), (["default/web"], False), ([], False)])
+def test_doctor_names_the_bgp_services_beyond_its_limit(capsys, tried, is_named):
+    doctor.render(
+        replace(routed(a_service(), announced("n1", "web", "router")), pod_ports=dict.fromkeys(tried, ())), "json", before=False
+    )
+    assert ("ports of default/web" in capsys.readouterr().err) == is_named
 
 
 def test_bgp_has_routers_instead_of_a_node(run):
