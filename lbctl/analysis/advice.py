@@ -51,14 +51,14 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
     by_cilium = endpoints.is_served_by_cilium(facts.about(service.key).slices)
     match code:
         case "LB002":
-            return _how_to_share(service, facts)
+            return how_to_share(service, facts)
         case "LB003" if pool:
             return f"Use a name from `lbctl pools`, or remove {pool}."
         case "LB005" if request:
             where = f"the pool that {pool} names" if pool else "one pool"
             return f"Set {request} to IPs from {where}, or add the IPs to that pool. `lbctl pools` lists the ranges."
         case "LB006":
-            return _how_to_share(service, facts) or _move_holders(service, facts)
+            return how_to_share(service, facts) or _move_holders(service, facts)
         case "LB009" if peers := bgp_reason.peers_without_advertisement(service, facts):
             return (
                 f"No BGPAdvertisement selects this Service, so BGPPeer {peers} gets no route to it. Create one for its pool, and "
@@ -102,7 +102,7 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return ""
 
 
-def _how_to_share(service: Service, facts: Facts) -> str:
+def how_to_share(service: Service, facts: Facts) -> str:
     """Return the remedy if a Service with the same sharing key has an IP that this one could get; otherwise empty."""
     planner = planner_of(facts)
     requester = None if planner is None else planner.services.get(ServiceKey(service.key))

@@ -17,6 +17,7 @@ from config.values import parse_address
 from controller import observe
 from controller.decide.plan import Planner
 from controller.decide.reason import Reason
+from lbctl.analysis.advice import how_to_share
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled, planner_of, predict
 from lbctl.facts.model import Facts
@@ -210,8 +211,8 @@ def findings(usages: Sequence[PoolUsage], facts: Facts) -> list[Finding]:
 
         exhaustion = _describe_exhaustion(usage)
         if exhaustion:
-            if _has_waiting_service(usage, facts):
-                problems.append(Finding("LB002", exhaustion, advisory=False))
+            if waiting := _waiting_for(usage, facts):
+                problems.append(Finding("LB002", exhaustion, _sharing_advice(waiting, facts), advisory=False))
             elif not _is_meant_to_be_full(usage, facts):
                 problems.append(Finding("LB002", exhaustion, advisory=True))
 
@@ -243,17 +244,29 @@ def _is_meant_to_be_full(usage: PoolUsage, facts: Facts) -> bool:
     return all(ip_range.size == 1 for ip_range in pool.ranges)
 
 
-def _has_waiting_service(usage: PoolUsage, facts: Facts) -> bool:
-    awaited = _awaited_pools(facts)
-    if usage.name in awaited:
-        return True
-    may_auto_assign = usage.auto_assign is not False
-    return may_auto_assign and _ANY_POOL in awaited
+def _sharing_advice(waiting: Sequence[str], facts: Facts) -> str:
+    """Return how the first waiting Service can share an IP; empty if any of them needs a free IP instead."""
+    remedies = []
+    for key in waiting:
+        service = facts.service(key)
+        remedy = "" if service is None else how_to_share(service, facts)
+        if not remedy:
+            return ""
+        remedies.append(remedy)
+    return remedies[0]
+
+
+def _waiting_for(usage: PoolUsage, facts: Facts) -> list[str]:
+    by_pool = _waiting_by_pool(facts)
+    waiting = list(by_pool.get(usage.name, ()))
+    if usage.auto_assign is not False:
+        waiting += by_pool.get(_ANY_POOL, ())
+    return waiting
 
 
 @lru_cache(maxsize=2)
-def _awaited_pools(facts: Facts) -> frozenset[str | None]:
-    """Return the pools that Services wait for, which may include _ANY_POOL."""
+def _waiting_by_pool(facts: Facts) -> Mapping[str | None, Sequence[str]]:
+    """Return the Services that wait for each pool, or for _ANY_POOL."""
     predicted = predict(facts).allocated
     reasons: dict[str, str] = {key: allocation.reason for key, allocation in predicted.items()}
     # What the controller reports overrides lbctl's own prediction.
@@ -261,12 +274,12 @@ def _awaited_pools(facts: Facts) -> frozenset[str | None]:
     for key, allocation in reported.items():
         reasons[key] = allocation.reason
 
-    awaited = set()
+    waiting: dict[str | None, list[str]] = {}
     for key, reason in reasons.items():
         if reason != Reason.POOL_EXHAUSTED:
             continue
         service = facts.service(key)
         # If the Service names no pool, `wanted_pool` is None, which is _ANY_POOL.
         requested_pool = _ANY_POOL if service is None else observe.service(service).wanted_pool
-        awaited.add(requested_pool)
-    return frozenset(awaited)
+        waiting.setdefault(requested_pool, []).append(key)
+    return waiting

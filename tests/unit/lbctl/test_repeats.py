@@ -12,7 +12,7 @@ from lbctl.dashboard.view import view
 from tests.support.lbctl.clusters import a_service, with_only
 from tests.support.lbctl.statuses import DOWN, bgp
 from tests.unit.lbctl.faults import FAULTS
-from tests.unit.lbctl.situations import routed
+from tests.unit.lbctl.situations import FAULTY, routed
 
 REMEDY = CODES["LB042"].remedy
 
@@ -52,6 +52,11 @@ def test_a_full_pool_and_its_waiting_service_have_one_remedy(shown):
     text = shown(FAULTS["a pool is full"][1])
     assert text.count("Extend a pool") == 1
     assert "default/other" in text
+
+
+def test_failed_sharing_is_not_blamed_on_the_size_of_the_pool(shown):
+    text = shown(FAULTY["sharers differ in their policy"].facts)
+    assert (text.count("Extend a pool"), text.count("Cluster on both")) == (0, 1)
 
 
 def test_json_has_a_finding_for_each_node_and_service(capsys):
