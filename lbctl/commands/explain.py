@@ -65,10 +65,15 @@ def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequ
         return EXIT_ERROR if unread else EXIT_PROBLEM
     explanation = with_related(explanation, facts, probed)
     if output in {"json", "yaml"}:
-        print(format_data(_data(explanation, facts), output, indent=2 if sys.stdout.isatty() else None))
+        print(format_data(_data(explanation, facts), output, _service_indent()))
     else:
         _print(explanation, facts, wide=output == "wide")
     return exit_status(explanation)
+
+
+def _service_indent() -> int | None:
+    """In a pipe, the JSON of a Service is one line."""
+    return 2 if sys.stdout.isatty() else None
 
 
 def exit_status(explanation: Explanation) -> int:
@@ -224,6 +229,7 @@ class _Inquiry:
             for entry in survey.entries:
                 keys.update(service.key for service in controllers.controller_of(entry, survey.routing, facts).services)
                 keys.update(service.key for address in entry.addresses for service in controllers.services_at(address, facts))
+                keys.update(controllers.reported_services(entry, facts))
             return sorted(keys)
         if self._subject.is_service(facts):
             return [self._service_key()]
@@ -250,7 +256,8 @@ class _Inquiry:
             data = _data(self._explained(facts, [backend])[0], facts) if backend else {}
             data["sentence"] = sentence
             data["services"] = [_data(explanation, facts) for explanation in self._explained(facts, self._keys(facts))]
-            print(format_data(data | explain_request.data(path), output))
+            indent = _service_indent() if backend else 2
+            print(format_data(data | explain_request.data(path), output, indent))
         else:
             for line in (sentence, *stale_caches(facts.statuses), *key_mismatches(facts.statuses)):
                 print(format_message(line))

@@ -68,10 +68,7 @@ def _node_with(address: IPAddress, facts: Facts) -> str | None:
 def _services_with(address: IPAddress, facts: Facts) -> list[str]:
     """Return the Services that have an IP, according to their status or to a daemon."""
     keys = set(services_by_address(facts).get(address, ()))
-    for status in facts.statuses:
-        if status.plan is not None:
-            keys |= {key for key, report in status.plan.services.items() if str(address) in report.addresses}
-    return sorted(keys)
+    return sorted(keys | facts.reported_at(str(address)))
 
 
 def _describe_unused(address: IPAddress, pool: str | None, facts: Facts) -> list[str]:

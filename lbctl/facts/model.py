@@ -307,6 +307,14 @@ class Facts:
     connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=_empty)
     """By Service, the connections that network probes have just made."""
 
+    def reported_at(self, address: str) -> set[str]:
+        """Return the Services that have an IP according to a daemon."""
+        keys: set[str] = set()
+        for status in self.statuses:
+            if status.plan is not None:
+                keys.update(key for key, report in status.plan.services.items() if address in report.addresses)
+        return keys
+
     def has_read(self, member: Literal["services", "slices", "events"], key: str) -> bool:
         """Return whether a list is complete for the Service namespace/name, so that anything missing does not exist."""
         if any(failure.what == f"Service {key}" for failure in self.read_failures):

@@ -156,6 +156,12 @@ def services_at(address: str, facts: Facts) -> Sequence[Service]:
     return _services_by_address(facts).get(address, ())
 
 
+def reported_services(entry: Ingress | Gateway, facts: Facts) -> list[str]:
+    """Return the Services at a published address that the user may not read, but that a daemon names."""
+    keys = {key for address in entry.addresses for key in facts.reported_at(address)}
+    return sorted(key for key in keys if not facts.has_read("services", key))
+
+
 def published_services(entry: Ingress | Gateway, facts: Facts) -> list[Service]:
     """Return the Services that have an address of an Ingress or Gateway. On a shared IP, those with its ports count."""
     services = {service.key: service for address in entry.addresses for service in services_at(address, facts)}

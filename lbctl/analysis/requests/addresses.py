@@ -8,9 +8,9 @@ from typing import Final
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.requests import controller_flags
-from lbctl.analysis.requests.results import doubtful, failed, some, unread
+from lbctl.analysis.requests.results import doubtful, failed, some, undecided, unread
 from lbctl.facts.model import Facts
-from lbctl.routes.controllers import Controller, external_addresses, services_at, tcp_ports
+from lbctl.routes.controllers import Controller, external_addresses, reported_services, services_at, tcp_ports
 from lbctl.routes.model import Gateway, Ingress
 from lbctl.routes.url import Url, ip_of, is_loopback
 
@@ -25,6 +25,8 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
     shown = some(entry.addresses)
     if not set(entry.addresses).isdisjoint(controller.addresses):
         return Hop(ADDRESS, State.OK, f"{shown}, of Service {controller}")
+    if reported := reported_services(entry, facts):
+        return Hop(ADDRESS, State.OK, f"{shown}, of Service {some(reported)}")
     first = entry.addresses[0]
     advice = _how_to_publish(entry, controller)
     if is_loopback(first):
@@ -32,17 +34,15 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
         return result(ADDRESS, "LB202", f"the controller publishes {shown}, which no other machine can reach", advice)
     if ip_of(first) is None:
         return Hop(ADDRESS, State.NOT_TESTED, f"{shown} is a host name, which no known Service has")
-    if facts.services is None:
+    if facts.services is None and facts.controller_plan is None:
         return unread(ADDRESS, "the Services of all namespaces")
     if node := _node_with(first, facts):
         return _node_address(first, node, controller, advice)
     if any(first in service.cluster_ips for service in controller.services):
         return failed(ADDRESS, "LB202", f"{first} is the cluster IP of Service {controller}, not an external IP", advice)
-    may_be_translated = bool(controller.addresses or controller.host_pods) and not _is_in_pool(first, facts)
-    if may_be_translated:
+    may_be_intended = isinstance(entry, Gateway) or first in controller_flags.fixed_addresses(controller)
+    if may_be_intended and not _is_in_pool(first, facts):
         return Hop(ADDRESS, State.NOT_TESTED, f"{shown} is no Service's IP, so a router or proxy must forward it")
-    if facts.nodes is None:
-        return unread(ADDRESS, "Nodes")
     return failed(ADDRESS, "LB202", f"no Service has {shown}: it is outdated, or set in the controller", advice)
 
 
@@ -75,7 +75,9 @@ def _node_address(ip: str, node: str, controller: Controller, advice: str) -> Ho
         if controller.addresses:
             text += f"; for one that does, publish {some(controller.addresses)} of Service {controller}"
         return Hop(ADDRESS, State.OK, text)
-    return failed(ADDRESS, "LB202", f"{text}: the controller publishes it instead of a LoadBalancer Service's IP", advice)
+    # Without an external IP, clients may use a node port. Pods that were not found may listen on the node.
+    result = failed if controller.pods and controller.addresses else undecided
+    return result(ADDRESS, "LB202", f"{text}: the controller publishes it instead of a LoadBalancer Service's IP", advice)
 
 
 def _how_to_publish(entry: Ingress | Gateway, controller: Controller) -> str:

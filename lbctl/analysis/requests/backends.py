@@ -21,12 +21,17 @@ from metallb_py.kube.objects import Service, ServicePort
 SERVICE: Final = "Service"
 _ACTION_PORT: Final = "use-annotation"
 """The port of a backend that stands for an annotation, such as a redirect."""
+_REDIRECTS: Final = ("/permanent-redirect", "/temporal-redirect")
+"""The endings of the annotations with which ingress-nginx answers every request itself."""
 
 
 def follow(backend: Backend, route: Route, controllers: Sequence[Controller], survey: Survey, facts: Facts) -> Iterator[Hop]:
     """Yield the hops of one backend."""
     if backend.kind != "Service" or backend.port == _ACTION_PORT:
         yield Hop("resource", State.NOT_TESTED, "only its controller knows what it is")
+        return
+    if isinstance(route, Ingress) and any(key.endswith(_REDIRECTS) for key in route.annotations):
+        yield Hop(SERVICE, State.NOT_TESTED, "an annotation asks for a redirect, which needs no backend")
         return
     service = facts.service(backend.key)
     if service is None:

@@ -53,6 +53,12 @@ def published_service(controller: Controller, entry: Ingress | Gateway) -> str:
     return keys[0] if keys and isinstance(entry, Ingress) else ""
 
 
+def fixed_addresses(controller: Controller) -> list[str]:
+    """Return the addresses that the controller is told to publish, such as a router's."""
+    flags = _flags(controller)
+    return _values(flags.get("publish-status-address") or flags.get(f"{_PROVIDER}.ingressendpoint.ip", ""))
+
+
 def publish_setting(controller: Controller, entry: Ingress | Gateway, service: str) -> str:
     """Return the end of a sentence that says how the controller publishes a Service's address."""
     is_traefik = controller.product == "traefik"

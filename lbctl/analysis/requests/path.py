@@ -16,7 +16,15 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.requests import addresses, backends, gateways, ingresses, rules
 from lbctl.facts.model import Facts
-from lbctl.routes.controllers import WEB_PORTS, Controller, controller_of, external_addresses, ports_to, tcp_ports
+from lbctl.routes.controllers import (
+    WEB_PORTS,
+    Controller,
+    controller_of,
+    external_addresses,
+    ports_to,
+    reported_services,
+    tcp_ports,
+)
 from lbctl.routes.matching import entries_of
 from lbctl.routes.model import Gateway, HTTPRoute, Ingress, Named, Route, Survey
 from metallb_py.kube.objects import Service
@@ -85,8 +93,9 @@ class _Walk:
         self._facts = facts
         self._probed = probed
         self._controllers = {str(entry): controller_of(entry, survey.routing, facts) for entry in survey.entries}
-        services = {service.key: service for controller in self._controllers.values() for service in controller.services}
-        self._fronts = {key: self._front(service) for key, service in services.items()}
+        keys = [service.key for controller in self._controllers.values() for service in controller.services]
+        keys += [key for entry in survey.entries for key in reported_services(entry, facts)]
+        self._fronts = {key: self._front(key) for key in dict.fromkeys(keys)}
 
     def path(self) -> RequestPath:
         sections = [*self._url(), *self._fronts.values()]
@@ -105,21 +114,21 @@ class _Walk:
             hops += addresses.port(survey.url, survey.resolved, controller)
         yield Section(Stage.CONNECTION, "the URL", tuple(hops))
         if not survey.routes:
-            yield Section(Stage.ROUTING, "the routes", (rules.unmatched(survey.url, survey.routing),))
+            yield Section(Stage.ROUTING, "the routes", (rules.unmatched(survey.url, survey, self._facts),))
 
-    def _front(self, service: Service) -> Section:
+    def _front(self, key: str) -> Section:
         """Return the hops of the controller's Service, without the ports that the request does not use."""
         facts = self._facts
-        title = f"Service {service.key}"
-        used = self._used_ports(service)
-        explanation = explain(service.key, facts, predict(facts))
+        title = f"Service {key}"
+        service = facts.service(key)
+        explanation = explain(key, facts, predict(facts))
         assert explanation is not None
-        served_by_others = explanation.reason == "OTHER_CLASS" and external_addresses(service)
-        if served_by_others or explanation.reason == "NOT_LOAD_BALANCER":
+        if service is not None and _is_exposed_otherwise(service, explanation):
             ip = Hop(service_hops.IP, State.NOT_TESTED, explanation.detail)
             return Section(Stage.CONNECTION, title, (ip, *backends.to_pods(service, (), facts)))
-        explanation = with_related(explanation, facts, self._probed.get(service.key, ()))
+        explanation = with_related(explanation, facts, self._probed.get(key, ()))
         path = service_hops.follow(explanation, facts)
+        used = set() if service is None else self._used_ports(service)
         hops = tuple(hop for hop in path.hops if "port" not in hop.data or hop.data["port"] in used)
         return Section(Stage.CONNECTION, title, hops, path.remarks, explanation)
 
@@ -183,6 +192,12 @@ class _Walk:
         warnings = [event for event in events[-1:] if event.type == "Warning"]
         remarks = tuple(Step("last Event", f"{event.reason} at {event.at}: {event.note}", "Event") for event in warnings)
         return Section(Stage.ROUTING, str(subject), tuple(hops), remarks)
+
+
+def _is_exposed_otherwise(service: Service, explanation: Explanation) -> bool:
+    if explanation.reason == "OTHER_CLASS":
+        return bool(external_addresses(service))
+    return explanation.reason == "NOT_LOAD_BALANCER"
 
 
 def _summary(sections: Sequence[Section]) -> tuple[str, str]:

@@ -19,6 +19,11 @@ def doubtful(name: str, code: str, text: str, advice: str = "") -> Hop:
     return Hop(name, State.WARN, findings=(Finding(code, text, advice, advisory=True),))
 
 
+def undecided(name: str, code: str, text: str, advice: str = "") -> Hop:
+    """Return a hop that fails unless something that lbctl cannot see takes the requests."""
+    return Hop(name, State.NOT_TESTED, findings=(Finding(code, text, advice, advisory=True),))
+
+
 def unread(name: str, kinds: str, verb: str = "list") -> Hop:
     """Return a hop whose objects could not be read."""
     return Hop(name, State.NOT_TESTED, f"{kinds} could not be read", f"use a kubeconfig that may {verb} {kinds}")

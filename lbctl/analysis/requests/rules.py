@@ -9,10 +9,11 @@ from typing import Final
 
 from config.text import join_limited
 from lbctl.analysis.explain.hops import Hop, State
-from lbctl.analysis.requests.results import doubtful, failed, some, unread
+from lbctl.analysis.requests.results import doubtful, failed, some, undecided, unread
+from lbctl.facts.model import Facts
 from lbctl.routes import matching
-from lbctl.routes.controllers import Controller
-from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule
+from lbctl.routes.controllers import Controller, services_at
+from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule, Survey
 from lbctl.routes.url import Url, ip_of
 
 RULE: Final = "rule"
@@ -67,8 +68,9 @@ def _rival(ingress: Ingress, rule: Rule, routing: Routing) -> Ingress | None:
     return None
 
 
-def unmatched(url: Url, routing: Routing) -> Hop:
-    """Return the hop of a URL that no known rule takes."""
+def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
+    """Return the hop of a URL that no known rule takes. An unknown host is no failure, because not all routes are read."""
+    routing = survey.routing
     if not (routing.ingresses.complete and routing.http_routes.complete):
         hop = unread(RULE, "the Ingresses and HTTPRoutes of all namespaces")
         return replace(hop, text=f"no known rule matches, but {hop.text}")
@@ -80,8 +82,13 @@ def unmatched(url: Url, routing: Routing) -> Hop:
         return failed(RULE, "LB203", f"no rule for {url.host} matches the path {url.path}; there is {some(paths)}", advice)
     hosts = sorted({rule.host for route in routing.routes for rule in route.rules} - {""})
     text = f"no Ingress or HTTPRoute has a rule for the host {url.host}"
+    published = {address for entry in (*routing.ingresses, *routing.gateways) for address in entry.addresses}
+    if plain := [service.key for ip in survey.resolved if ip not in published for service in services_at(ip, facts)]:
+        advice = f"If Service {plain[0]} is no ingress controller, it needs no rule; run `lbctl explain {plain[0]}`."
+        return undecided(RULE, "LB203", text, advice)
     if hosts and ip_of(url.host):
         return failed(RULE, "LB203", text, f"Rules match the name in the URL. Use one of these: {some(hosts)}.")
     if similar := get_close_matches(url.host, hosts):
         text += f"; there is {some(similar)}"
-    return failed(RULE, "LB203", text)
+    advice = "Add a rule for that host, unless another kind of route has one, such as Traefik's IngressRoute."
+    return undecided(RULE, "LB203", text, advice)

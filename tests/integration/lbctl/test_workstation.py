@@ -131,6 +131,7 @@ async def test_a_backend_keeps_the_json_keys_of_a_service_and_needs_no_external_
     _, backend = await shop("explain svc/shop -o json")
     _, other = await shop("explain svc/database -o json")
     assert json.loads(backend).keys() >= json.loads(other).keys()
+    assert len(backend.splitlines()) == 1
     assert "LB018" in other
     assert "LB018" not in backend
 

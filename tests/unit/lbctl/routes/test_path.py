@@ -9,7 +9,8 @@ from lbctl.analysis.requests.path import follow
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.options import CommandError
 from lbctl.routes.url import parse_url
-from tests.support.lbctl.clusters import ADDRESS, a_service, an_object, endpoints
+from tests.support.lbctl.clusters import ADDRESS, a_service, an_object, announced, endpoints, with_only
+from tests.support.lbctl.statuses import controller
 from tests.unit.lbctl.routes.sites import (
     ACCEPTED,
     HOST,
@@ -42,6 +43,7 @@ UNRESOLVED = {"type": "ResolvedRefs", "status": "False", "reason": "InvalidKind"
 IS_DEFAULT = {"ingressclass.kubernetes.io/is-default-class": "true"}
 NGINX = pod("traefik", containers=[{"image": "ingress-nginx"}])
 NGINX_TLS = {"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"}
+NGINX_REDIRECT = {"nginx.ingress.kubernetes.io/permanent-redirect": "https://example.org"}
 TRAEFIK_TLS = {"traefik.ingress.kubernetes.io/service.serversscheme": "https"}
 NAMED_HTTPS = [{"name": "https", "port": 80}]
 
@@ -60,6 +62,7 @@ HEALTHY = {
     "dead Service on the same IP": ["Ingress", a_service("dns", ports=[{"port": 53}])],
     "watched namespace": ["Ingress", traefik(f"{PROVIDER}.namespaces=a,$(POD_NAMESPACE)")],
     "middleware": ["Ingress", ingress(annotations={f"{ROUTER}.middlewares": "default-strip-prefix@kubernetescrd, auth@file"})],
+    "redirect with a dummy backend": ["Ingress", NGINX, ingress(to="none", annotations=NGINX_REDIRECT)],
     "canary": ["Ingress", ingress("new", to="next", annotations={"nginx.ingress.kubernetes.io/canary": "true"})],
     "admitting policy": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 8080}]})],
     "policy by IP": ["Ingress", policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})],
@@ -94,6 +97,9 @@ MISTAKES = {
     "FAIL LB005 198.51.100.1": ["Ingress", ingress(address=""), front("", loadBalancerIP="198.51.100.1")],
     "FAIL LB202 publishedservice set to default/traefik": ["Ingress", ingress(address=NODE_IP)],
     "FAIL LB202 publishes 127.0.0.1": ["Ingress", ingress(address="127.0.0.1")],
+    "UNKNOWN LB202 spec.type: LoadBalancer": ["Ingress", ingress(address=NODE_IP), front("", type="NodePort")],
+    "UNKNOWN LB202 IP of node n1": ["Ingress", ingress(address=NODE_IP), front(selector={"app": "unknown"})],
+    "FAIL LB202 no Service has 203.0.113.1": ["Ingress", ingress(address="203.0.113.1")],
     "FAIL LB202 outdated": ["Ingress", ingress(address="192.0.2.19")],
     "FAIL LB206 only namespace team": ["Ingress", ingress(address=""), traefik(f"{PROVIDER}.namespaces", "team")],
     "FAIL LB206 entry point http": ["Ingress", ingress(annotations={f"{ROUTER}.entrypoints": "http"})],
@@ -104,7 +110,7 @@ MISTAKES = {
     "WARN LB203 default/old sends": ["Ingress", ingress("old", to="previous")],
     "WARN LB209 default/only": ["Ingress", policy()],
     "WARN LB209 own port": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 80}]})],
-    "FAIL LB203 the host a.shop": [f"http://a.{HOST}", ingress(host="*.example.com")],
+    "UNKNOWN LB203 the host a.shop": [f"http://a.{HOST}", ingress(host="*.example.com")],
     "FAIL LB203 the path /apis": [f"{URL}/apis", ingress(path="/api")],
     "FAIL LB203 exactly /": [f"{URL}/cart", ingress(match="Exact")],
     "FAIL LB203 the name in the URL": [f"http://{ADDRESS}"],
@@ -188,3 +194,21 @@ def test_an_https_backend_fails_only_if_the_controller_is_known_to_send_plain_ht
     path = follow(survey, replace(facts, pod_ports={"default/shop": (tried,)}))
     assert [finding.code for finding in path.findings] == (["LB212"] if setting else [])
     assert all(setting in finding.remedy for finding in path.findings)
+
+
+def test_a_foreign_ip_that_the_controller_is_told_to_publish_is_no_failure():
+    path = follow(*site("Ingress", ingress(address="203.0.113.1"), traefik(f"{PROVIDER}.ingressendpoint.ip=203.0.113.1")))
+    assert (path.status, path.findings) == ("UNKNOWN", [])
+
+
+def test_the_url_of_a_plain_service_needs_no_rule():
+    path = follow(*site("http://192.0.2.11/", a_service("wiki", "192.0.2.11"), resolved=("192.0.2.11",)))
+    assert path.status == "UNKNOWN"
+    assert "lbctl explain default/wiki" in path.findings[0].remedy
+
+
+def test_the_daemons_name_the_service_that_the_user_may_not_read():
+    survey, facts = site("Ingress", announced("n2"))
+    facts = with_only(replace(facts, services=None, slices=None), [controller(addresses=[ADDRESS])])
+    path = follow(survey, facts)
+    assert (path.sections[0].title, path.status) == ("Service default/web", "PARTIAL")
