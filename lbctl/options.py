@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -117,6 +118,14 @@ def duration_s(text: str) -> float:
         return parse_duration(text)
     except TextError:
         raise not_a_duration(text) from None
+
+
+def finite_duration_s(text: str) -> float:
+    """Return the seconds in a flag's value, which may be neither negative nor infinite."""
+    seconds = duration_s(text)
+    if not 0 <= seconds < math.inf:
+        raise not_a_duration(text)
+    return seconds
 
 
 def not_a_duration(text: str) -> argparse.ArgumentTypeError:

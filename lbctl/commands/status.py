@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import math
 import sys
 import time
 from dataclasses import replace
@@ -12,7 +11,7 @@ from lbctl.analysis.addresses.pools import NO_POOL
 from lbctl.analysis.overview import Overview, explanations, overview
 from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, duration_s, not_a_duration
+from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, finite_duration_s
 from lbctl.output.formats import format_data, format_message, format_table
 from lbctl.output.terminal import colour_status, progress
 from lbctl.rollout_wait import POLL_S, RolloutWait
@@ -95,14 +94,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "status --wait")
     parser.add_argument("--wait", action="store_true", help="first wait until the controller and the speakers are rolled out")
-    parser.add_argument("--timeout", type=_seconds, metavar="DURATION", help=f"how long to wait (default: {WAIT_TIMEOUT_S:g}s)")
-
-
-def _seconds(text: str) -> float:
-    seconds = duration_s(text)
-    if not 0 <= seconds < math.inf:
-        raise not_a_duration(text)
-    return seconds
+    parser.add_argument(
+        "--timeout", type=finite_duration_s, metavar="DURATION", help=f"how long to wait (default: {WAIT_TIMEOUT_S:g}s)"
+    )
 
 
 def run(options: argparse.Namespace) -> int:

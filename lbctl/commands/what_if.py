@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import math
 import sys
 from dataclasses import replace
 
@@ -22,8 +21,7 @@ from lbctl.options import (
     CommandError,
     add_common_flags,
     complete_names,
-    duration_s,
-    not_a_duration,
+    finite_duration_s,
 )
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
@@ -73,13 +71,6 @@ def _verdict(predicted: Forecast, limit_s: float) -> tuple[int, str]:
     return EXIT_OK, f"OK  No predicted outage exceeds {limit_s:g} s."
 
 
-def _limit_s(text: str) -> float:
-    seconds = duration_s(text)
-    if not 0 <= seconds < math.inf:
-        raise not_a_duration(text)
-    return seconds
-
-
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "what-if --fail-above 5s")
@@ -95,7 +86,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     for word in (what, node, state):
         word.required = False  # With nargs="?", no flag could stand between them.
-    parser.add_argument("--fail-above", type=_limit_s, metavar="DURATION", help="exit with 1 if an outage may last longer")
+    parser.add_argument(
+        "--fail-above", type=finite_duration_s, metavar="DURATION", help="exit with 1 if an outage may last longer"
+    )
 
 
 def _chosen_node(options: argparse.Namespace) -> str | None:

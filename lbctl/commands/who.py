@@ -36,7 +36,7 @@ def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
     """Return what uses an IP. Pure."""
     pools = compiled(facts).config.pools
     pool = next((str(name) for name, candidate in pools.items() if address in candidate), None)
-    node = _node_with(address, facts)
+    node = facts.node_with(str(address))
     plan = facts.controller_plan
     retained = {} if plan is None else plan.kept_for_deleted
     kept_for = tuple(key for key, entry in retained.items() if str(address) in entry.addresses)
@@ -55,14 +55,6 @@ def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
         else:
             sentences = [f"Cannot determine what uses {address}: not all Services could be read."]
     return AddressUsage(str(address), pool, node, kept_for, tuple(services), tuple(sentences), known)
-
-
-def _node_with(address: IPAddress, facts: Facts) -> str | None:
-    for node in facts.nodes or ():
-        for entry in node.status.addresses or ():
-            if entry.address == str(address):
-                return node.metadata.name
-    return None
 
 
 def _services_with(address: IPAddress, facts: Facts) -> list[str]:

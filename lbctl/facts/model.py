@@ -307,6 +307,13 @@ class Facts:
     connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=_empty)
     """By Service, the connections that network probes have just made."""
 
+    def node_with(self, address: str) -> str | None:
+        """Return the name of the Node that has an address."""
+        for node in self.nodes or ():
+            if any(entry.address == address for entry in node.status.addresses or ()):
+                return node.metadata.name
+        return None
+
     def reported_at(self, address: str) -> set[str]:
         """Return the Services that have an IP according to a daemon."""
         keys: set[str] = set()

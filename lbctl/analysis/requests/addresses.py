@@ -36,7 +36,7 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
         return Hop(ADDRESS, State.NOT_TESTED, f"{shown} is a host name, which no known Service has")
     if facts.services is None and facts.controller_plan is None:
         return unread(ADDRESS, "the Services of all namespaces")
-    if node := _node_with(first, facts):
+    if node := facts.node_with(first):
         return _node_address(first, node, controller, advice)
     if any(first in service.cluster_ips for service in controller.services):
         return failed(ADDRESS, "LB202", f"{first} is the cluster IP of Service {controller}, not an external IP", advice)
@@ -90,13 +90,6 @@ def _how_to_publish(entry: Ingress | Gateway, controller: Controller) -> str:
     return f"Set spec.type: LoadBalancer on the controller's Service {key}, and let it publish that IP{setting}."
 
 
-def _node_with(ip: str, facts: Facts) -> str:
-    for node in facts.nodes or ():
-        if any(entry.address == ip for entry in node.status.addresses or ()):
-            return node.metadata.name
-    return ""
-
-
 def _is_in_pool(ip: str, facts: Facts) -> bool:
     parsed = ip_of(ip)
     return parsed is not None and any(parsed in pool for pool in compiled(facts).config.pools.values())
@@ -121,7 +114,7 @@ def name(url: Url, resolved: Sequence[str], controllers: Sequence[Controller], f
     instead = f"but the controller has {some(expected)}"
     if services := services_at(ip, facts):  # It may be a proxy before the controller.
         return doubtful(NAME, "LB208", f"{text} of Service {services[0].key}, {instead}", advice)
-    node = _node_with(ip, facts)
+    node = facts.node_with(ip)
     if node and any(controller.listens_on(node, url.port) for controller in controllers):
         return Hop(NAME, State.OK, f"{text} of node {node}, where the controller has port {url.port}")
     if node:
