@@ -93,7 +93,7 @@ class _Walk:
         self._facts = facts
         self._probed = probed
         self._controllers = {str(entry): controller_of(entry, survey.routing, facts) for entry in survey.entries}
-        keys = [service.key for controller in self._controllers.values() for service in controller.services]
+        keys: list[str] = [service.key for controller in self._controllers.values() for service in controller.services]
         keys += [key for entry in survey.entries for key in reported_services(entry, facts)]
         self._fronts = {key: self._front(key) for key in dict.fromkeys(keys)}
 
