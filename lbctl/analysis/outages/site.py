@@ -10,6 +10,7 @@ from config.model import IPAddress, NodeName, ServiceKey
 from config.values import parse_address
 from lbctl.analysis.outages.features import features_of
 from lbctl.analysis.outages.limits import Weakness
+from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
@@ -29,7 +30,7 @@ class Site:
 
     def __init__(self, facts: Facts, pods: Mapping[str, Pod]) -> None:
         speakers = ElectionSimulator(facts)
-        self.world = speakers.observe(facts)
+        self.world = with_bgp(speakers.observe(facts), facts)
         self.caches = speakers.observer
         self.features = features_of(facts)
         self.services = {ServiceKey(service.key): service for service in facts.visible_services}

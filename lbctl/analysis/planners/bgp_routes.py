@@ -121,11 +121,7 @@ class BgpSimulator:
         namespaces = labels_of(facts.namespaces)
         nodes = labels_of(facts.nodes)
         members = world.cluster.members
-        labelled = {  # The election has kept only the labels that layer 2 selects.
-            name: msgspec.structs.replace(node, labels=nodes.get(name, {})) for name, node in world.cluster.nodes.items()
-        }
-        with_bgp = msgspec.structs.replace(world.cluster, config=compiled(facts).config, nodes=labelled)
-        world = msgspec.structs.replace(world, cluster=with_bgp)
+        world = with_bgp(world, facts)
         keys = world.services if only is None else only
         services = {key: with_shared_endpoints(world.services[key], world) for key in keys}
         held = frozenset(world.sharers)
@@ -150,7 +146,7 @@ class BgpSimulator:
             # Nodes with equal configurations get the same Cluster object, so that they can share a table.
             cluster = next((candidate for candidate in clusters if candidate.config == config), None)
             if cluster is None:
-                cluster = msgspec.structs.replace(world.cluster, config=config, nodes=labelled)
+                cluster = msgspec.structs.replace(world.cluster, config=config)
                 clusters.append(cluster)
             with_devices = known or _with_assumed_devices(site, config)
             node_facts = _with_assumed_routers(with_devices, config)
@@ -169,6 +165,14 @@ class BgpSimulator:
                     table.adopt(decide(service, cluster, node))
             places[node] = NodeRoutes(node, cluster, peerings_here, tables[table_key])
         return Routes(services, places, tuple(dict.fromkeys(invalid)), tuple(refused))
+
+
+def with_bgp(world: World, facts: Facts) -> World:
+    """Return the input of the layer 2 elections, with the BGP configuration and the node labels that those leave out."""
+    labels = labels_of(facts.nodes)
+    nodes = {name: msgspec.structs.replace(node, labels=labels.get(name, {})) for name, node in world.cluster.nodes.items()}
+    cluster = msgspec.structs.replace(world.cluster, config=compiled(facts).config, nodes=nodes)
+    return msgspec.structs.replace(world, cluster=cluster)
 
 
 def _table_key(
