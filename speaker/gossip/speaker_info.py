@@ -98,8 +98,8 @@ class SpeakerInfos:
         """The members when this speaker began to announce. A broadcast reaches only some, so their first message may come any time."""
         self.healed_partitions = 0
         """How often a member turned out to have been alive behind a partition."""
-        self.on_declared_dead: list[Callable[[NodeName], None]] = []
-        """Called with each member that turns out to have declared this speaker dead."""
+        self.on_declared_dead: list[Callable[[], None]] = []
+        """Called when a member turns out to have declared this speaker dead."""
         self.announcing = False
         """Whether any other speaker has said that it announces."""
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
@@ -133,7 +133,7 @@ class SpeakerInfos:
         lost_us = self._peers.me in info.lost and not had_lost_us
         if lost_us and before is not None:  # A member's first message may be about this speaker's predecessor.
             for listener in self.on_declared_dead:
-                listener(info.node)
+                listener()
         newcomer = before is None and info.node not in self.present_at_start
         if info.announcing and (returns or lost_us or newcomer):
             self.healed_partitions += 1

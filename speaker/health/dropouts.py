@@ -80,8 +80,8 @@ class Dropouts:
         """Return whether the routers have been silent lately."""
         return now < self._router_silent_at + MISSED_S
 
-    def is_dropout(self, declared_dead_by: NodeName, now: float) -> bool:
+    def is_dropout(self, now: float) -> bool:
         """Return whether it is this node's fault that a member has declared it dead."""
         link_has_failed = now < self._link_failed_until + ANSWER_S
-        was_mutual = now < self._missed_at.get(declared_dead_by, -math.inf) + MISSED_S
+        was_mutual = any(now < at + MISSED_S for at in self._missed_at.values())
         return link_has_failed or not was_mutual

@@ -51,9 +51,9 @@ class PreemptRunner:
             case effects.Joined(member=member) if member.name in self._membership.peers.out_of_touch():
                 self._dropouts.on_member_missed(NodeName(member.name), self._now())
 
-    def _on_declared_dead(self, by: NodeName) -> None:
+    def _on_declared_dead(self) -> None:
         now = self._now()
-        if self._dropouts.is_dropout(by, now):
+        if self._dropouts.is_dropout(now):
             self._delay.on_dropout(now)
             # Not from within memberlist, but before the reconcile loop announces this node's old IPs again.
             asyncio.get_running_loop().call_soon(self.update)

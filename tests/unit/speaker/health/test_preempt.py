@@ -86,7 +86,7 @@ def test_a_partition_is_a_dropout_only_with_evidence_against_this_node(others, l
         dropouts.on_member_missed(node, 10)
     dropouts.update(10, has_carrier=has_carrier, router_is_silent=router_is_silent, hears_nobody=False)
     assert dropouts.is_away is is_own
-    assert dropouts.is_dropout("b", 11) is is_own
+    assert dropouts.is_dropout(11) is is_own
     assert dropouts.has_missed_router(11) is router_is_silent
 
 
@@ -98,13 +98,20 @@ def test_only_a_lasting_suspicion_puts_a_node_in_the_minority():
         dropouts.on_member_missed(node, 10)
     dropouts.update(10, has_carrier=True, router_is_silent=True, hears_nobody=False)
     assert not dropouts.is_away
-    assert not dropouts.is_dropout("b", 11)
+    assert not dropouts.is_dropout(11)
     dropouts.update(11, has_carrier=True, router_is_silent=True, hears_nobody=False)
     assert dropouts.is_away
 
 
+def test_a_node_that_has_missed_only_some_of_the_other_side_was_not_frozen():
+    dropouts = Dropouts(a_table("abcd"))
+    dropouts.on_member_missed("c", 10)
+    assert not dropouts.is_dropout(11)
+    assert dropouts.is_dropout(10 + MISSED_S)
+
+
 def test_a_node_that_is_declared_dead_without_missing_anybody_was_frozen():
-    assert Dropouts(a_table("abc")).is_dropout("b", 10)
+    assert Dropouts(a_table("abc")).is_dropout(10)
 
 
 def test_a_session_that_stays_down_is_not_lost_again():
