@@ -16,7 +16,6 @@ from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
 from speaker.decide.world import World
 from speaker.lost_pods import Candidate
 from speaker.steering.avoidance.endpoints import PORT_NUMBERS, Backend, PodRedirects
-from speaker.steering.avoidance.redirect_table import Caches
 from speaker.steering.avoidance.workloads import pod_name, workload_of
 
 REPLACEMENTS_MAX: Final = 8
@@ -175,12 +174,12 @@ def addresses_of(service: Service | None) -> Iterator[str]:
         yield from (ingress.ip for ingress in service.status.load_balancer.ingress or ())
 
 
-def non_pod_addresses(caches: Caches, world: World) -> Iterator[str]:
-    """Yield the IPs of Services and nodes. They are no Pod's own IP, whatever an EndpointSlice says."""
-    for key in caches.services_with_slices():
-        yield from addresses_of(caches.cached_service(key))
-    for service in world.services.values():
-        yield from map(str, service.addresses)
+def non_pod_addresses(services: Iterable[Service | None], world: World) -> Iterator[str]:
+    """Yield the IPs of these Services, of ours, and of the nodes. They are no Pod's own IP, whatever an EndpointSlice says."""
+    for service in services:
+        yield from addresses_of(service)
+    for ours in world.services.values():
+        yield from map(str, ours.addresses)
     for node in world.cluster.nodes.values():
         yield from map(str, node.addresses)
 

@@ -136,7 +136,8 @@ class PodTable:
         if not self._lost_addresses:
             return PodRedirects()
         headless = {key for key, source in self._involved.items() if source.service and source.service.is_headless}
-        non_pods = self._lost_addresses.intersection(non_pod_addresses(self._caches, world))
+        services = [source.service for source in self._involved.values()]
+        non_pods = self._lost_addresses.intersection(non_pod_addresses(services, world))
         choice = PodChoice(world.me, clients, slices, self._unreliable, headless=headless, non_pods=non_pods)
         for node in sorted(avoided, key=lambda node: (node not in self._failed, node)):
             if choice.is_full:

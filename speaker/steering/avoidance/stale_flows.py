@@ -59,7 +59,8 @@ class StaleFlows:
         by_address: dict[str, list[Translation]] = defaultdict(list)
         for translation in translations:
             by_address[translation.address].append(translation)
-        for address in non_pod_addresses(self._caches, world):
+        services = map(self._caches.cached_service, self._caches.services_with_slices())
+        for address in non_pod_addresses(services, world):
             by_address.pop(address, None)
         if not by_address:
             return
