@@ -295,8 +295,9 @@ def test_explain_shows_a_warning_that_applies_after_its_event_has_expired(facts,
     assert warning.startswith(words)
 
 
-@pytest.mark.parametrize(("client", "terminal", "hints"), [({}, True, True), ({}, False, False), (SILENT, True, False)])
-def test_probe_tells_a_person_what_an_accepted_connection_leaves_open(client, terminal, hints, capsys, monkeypatch):
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
-    run_probe(Row("", "", owner(), client), "text")
-    assert ("PROXY" in capsys.readouterr().out) == hints
+def test_probe_makes_no_guess_after_an_accepted_connection(capsys, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    run_probe(Row("", "", owner(), {}), "text")
+    output = capsys.readouterr().out
+    assert "accepted" in output
+    assert "PROXY" not in output
