@@ -8,12 +8,12 @@ from typing import Final
 from lbctl.analysis.daemons import fast_failover, steering
 from lbctl.analysis.daemons.members import non_members
 from lbctl.analysis.outages import limits
-from lbctl.analysis.outages.limits import Cause, Weakness
+from lbctl.analysis.outages.limits import Cause, Outage, Weakness
 from lbctl.facts.model import Facts
-from memberlist.profiles import PROFILES
 from speaker.decide.failover_scope import Scope
 
 _FAST_PROFILES: Final = frozenset({"subsecond", "ring"})
+_KNOWN_PROFILES: Final = _FAST_PROFILES | {"compat", "patient", "balanced", "fast"}
 _INSTALL: Final = "Use the recommended install (docs/how-to/recommended-install.md)."
 _REPAIR: Final = "Repair the feature that does not work; `lbctl doctor` says how."
 _USUAL_TIMINGS: Final = "Run memberlist with its default timings, the profile auto."
@@ -112,12 +112,20 @@ def _slow_election(facts: Facts) -> Cause | None:
     if any(gossip.members is None for gossip in reports):
         return Cause(limits.UNKNOWN, "memberlist is off", _USUAL_TIMINGS)
     profiles = {gossip.profile for gossip in reports}
-    if not profiles <= PROFILES.keys():
+    if not profiles <= _KNOWN_PROFILES:
         return Cause(limits.UNKNOWN, "memberlist has custom timings", _USUAL_TIMINGS)
     if "compat" in profiles:
-        detection_s = PROFILES["compat"].detection_time_max_s(len(reports))
-        return Cause(limits.up_to(detection_s + limits.MARGIN_S), "memberlist has the profile compat", _USUAL_TIMINGS)
+        return Cause(_compat_detection(len(reports)), "memberlist has the profile compat", _USUAL_TIMINGS)
     return None
+
+
+def _compat_detection(member_count: int) -> Outage:
+    try:
+        from memberlist.profiles import PROFILES  # noqa: PLC0415 - it needs cryptography, which `make deploy` does not install
+    except ModuleNotFoundError:
+        return limits.UNKNOWN
+    detection_s = PROFILES["compat"].detection_time_max_s(member_count)
+    return limits.up_to(detection_s + limits.MARGIN_S)
 
 
 def _narrow_scope(facts: Facts) -> Weakness | None:
