@@ -22,7 +22,7 @@ from tests.support.installs.manifests import RECOMMENDED
 from tests.support.isolation import host_network
 from tests.support.programs import skip_if_missing
 
-PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "af2a334b")
+PREVIOUS_RELEASE = os.environ.get("METALLB_PREVIOUS_RELEASE", "d24134d2")
 CONFIGURATION = ("bgpadvertisements", "l2advertisements", "bgppeers", "bfdprofiles", "communities", "ipaddresspools")
 
 

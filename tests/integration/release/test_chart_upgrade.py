@@ -31,6 +31,7 @@ RELEASED = {
     "0.8": "2098e9de",
     "0.9": "61f6d43a",
     "0.10": "af2a334b",
+    "0.11": "d24134d2",
 }
 DOUBTFUL = (
     "speaker.wanConfig=true",
