@@ -10,6 +10,8 @@ from speaker.health.kube_proxy import Masquerading
 from speaker.health.proxy_client import METRICS_PORT, ProxyClient
 
 RETRY_S: Final = 2.0
+RETRIES: Final = 60
+"""By then kube-proxy has started, unless it shows no settings at all."""
 REFRESH_S: Final = 30.0
 _OBJECTIONS: Final = {
     Masquerading.ALL: "kube-proxy has masqueradeAll",
@@ -30,10 +32,12 @@ class SourceNatCheck:
 
     async def run(self) -> None:
         """Poll until cancelled. The last answer stands while kube-proxy restarts, as its rules do."""
+        failures = 0
         while True:
             masquerading = await self._proxy.get_masquerading()
             is_known = masquerading is not Masquerading.UNKNOWN
             if is_known and self.objection != _OBJECTIONS[masquerading]:
                 self.objection = _OBJECTIONS[masquerading]
                 self._changed()
-            await asyncio.sleep(REFRESH_S if is_known else RETRY_S)
+            failures = 0 if is_known else failures + 1
+            await asyncio.sleep(RETRY_S if 0 < failures <= RETRIES else REFRESH_S)
