@@ -80,11 +80,9 @@ def of_routes(routing: Routing, *routes: Route) -> Survey:
 
 async def with_references(client: KubeClient, survey: Survey, namespace: str) -> Survey:
     """Return the survey with the objects that can keep a request from a backend."""
-    secrets = {}
-    for ingress in survey.routes:
-        if isinstance(ingress, Ingress):
-            for key in {certificate.secret for certificate in ingress.certificates} - {""}:
-                secrets[key] = await _secret_exists(client, key)
+    ingresses = [route for route in survey.routes if isinstance(route, Ingress)]
+    secret_keys = {certificate.secret for ingress in ingresses for certificate in ingress.certificates}
+    secrets = {key: await _secret_exists(client, key) for key in sorted(secret_keys - {""})}
     policies, grants, *middlewares = await asyncio.gather(
         *(read.listed(client, kind, lambda raw: raw, namespace) for kind in (NETWORK_POLICIES, REFERENCE_GRANTS, *MIDDLEWARES))
     )
