@@ -105,7 +105,8 @@ async def _secret_exists(client: KubeClient, key: str) -> bool | None:
 
 async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namespace: str, *, web_requests: bool) -> Facts:
     """Return the facts with all Pods, and with what the backends' Pods answer on the ports that the routes use."""
-    if facts.services is None and facts.partial.name != namespace:  # ingress/shop was first taken for NAMESPACE/NAME.
+    # ingress/shop may name a Service, so a tenant's first read was of the namespace `ingress`. Only that could rule it out.
+    if facts.services is None and facts.partial.name != namespace:
         again = await api.read(client, lb_namespace=facts.lb_namespace, namespace=namespace)
         unread = {failure.why: failure for failure in again.read_failures}
         failures = tuple(unread.get(failure.why, failure) for failure in facts.read_failures)

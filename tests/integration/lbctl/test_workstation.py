@@ -23,6 +23,7 @@ from metallb_py.kube.resources import (
     NODES,
     SECRETS,
     SERVICE_L2_STATUSES,
+    SERVICES,
 )
 from tests.integration.controller.gateways import DEFINITION, LISTENER
 from tests.integration.lbctl.commands import lbctl
@@ -163,6 +164,14 @@ async def test_the_hops_that_a_tenant_may_not_read_are_not_tested(cluster: Clust
     status, output = await shop("explain ingress shop --as nobody")
     assert "cannot read Ingress default/shop" in output
     assert status == 2
+
+
+async def test_a_tenant_finds_its_service_in_a_namespace_named_like_a_kind(cluster: Cluster, shop) -> None:
+    await cluster.add(NAMESPACES, "ingress")
+    await cluster.add(SERVICES, "shop", {"namespace": "ingress"}, spec={"ports": [{"port": 80}]})
+    await allow(cluster, "tenant", {"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}, namespace="ingress")
+    _, output = await shop("explain ingress/shop --as tenant -o json")
+    assert json.loads(output)["service"] == "ingress/shop"
 
 
 async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
