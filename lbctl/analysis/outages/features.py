@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
 from lbctl.analysis.daemons import fast_failover, steering
 from lbctl.analysis.daemons.members import non_members
 from lbctl.analysis.outages import limits
-from lbctl.analysis.outages.limits import Cause, Outage, Weakness
+from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.facts.model import Facts
 from speaker.decide.failover_scope import Scope
 
 _FAST_PROFILES: Final = frozenset({"subsecond", "ring"})
-_KNOWN_PROFILES: Final = _FAST_PROFILES | {"compat", "patient", "balanced", "fast"}
 _INSTALL: Final = "Use the recommended install (docs/how-to/recommended-install.md)."
 _REPAIR: Final = "Repair the feature that does not work; `lbctl doctor` says how."
 _USUAL_TIMINGS: Final = "Run memberlist with its default timings, the profile auto."
@@ -112,20 +112,26 @@ def _slow_election(facts: Facts) -> Cause | None:
     if any(gossip.members is None for gossip in reports):
         return Cause(limits.UNKNOWN, "memberlist is off", _USUAL_TIMINGS)
     profiles = {gossip.profile for gossip in reports}
-    if not profiles <= _KNOWN_PROFILES:
+    if "" in profiles:
         return Cause(limits.UNKNOWN, "memberlist has custom timings", _USUAL_TIMINGS)
     if "compat" in profiles:
-        return Cause(_compat_detection(len(reports)), "memberlist has the profile compat", _USUAL_TIMINGS)
+        outage = limits.up_to(compat_detection_s(len(reports)) + limits.MARGIN_S)
+        return Cause(outage, "memberlist has the profile compat", _USUAL_TIMINGS)
     return None
 
 
-def _compat_detection(member_count: int) -> Outage:
-    try:
-        from memberlist.profiles import PROFILES  # noqa: PLC0415 - it needs cryptography, which `make deploy` does not install
-    except ModuleNotFoundError:
-        return limits.UNKNOWN
-    detection_s = PROFILES["compat"].detection_time_max_s(member_count)
-    return limits.up_to(detection_s + limits.MARGIN_S)
+def compat_detection_s(member_count: int) -> float:
+    """Return the worst-case detection time of the profile compat, which has the fixed timings of hashicorp/memberlist.
+
+    lbctl also runs where memberlist cannot be imported, so a test compares this with its detection_time_max_s().
+    """
+    until_probed_s = max(1, 2 * member_count - 3)
+    failed_probe_s = 8
+    suspicion_s = 4 * max(1, math.log10(member_count))
+    awaits_confirmations = member_count > 3
+    if awaits_confirmations:
+        suspicion_s *= 6
+    return until_probed_s + failed_probe_s + suspicion_s
 
 
 def _narrow_scope(facts: Facts) -> Weakness | None:

@@ -4,6 +4,7 @@ import cProfile
 import json
 import pstats
 import re
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,12 +12,14 @@ import pytest
 
 from lbctl.__main__ import main
 from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.features import compat_detection_s
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.analysis.planners.changes import outcome, with_node
 from lbctl.commands import build_parser
 from lbctl.commands.what_if import render_forecast
 from lbctl.dashboard.page import Freshness, page
 from lbctl.dashboard.view import view
+from memberlist.profiles import PROFILES
 from speaker.decide.failover_scope import ANNOTATION
 from tests.support.lbctl.sites import CLAIM, SiteBuilder, large_site, small_site
 from tests.support.lbctl.statuses import DOWN, UP
@@ -244,3 +247,17 @@ def test_work_grows_in_proportion_to_the_services_and_progress_is_reported():
         calls[services] = pstats.Stats(profile).total_calls
         assert len(steps) == 20
     assert calls[400] < 4.4 * calls[100]
+
+
+@pytest.mark.parametrize("members", [1, 2, 3, 4, 10, 11, 100, 500])
+def test_the_detection_time_of_compat_is_that_of_memberlist(members):
+    expected_s = PROFILES["compat"].detection_time_max_s(members)
+    assert expected_s <= compat_detection_s(members) < expected_s + 0.024  # memberlist truncates the logarithm.
+
+
+def test_compat_is_predicted_where_memberlist_cannot_be_imported(monkeypatch):
+    monkeypatch.setitem(sys.modules, "memberlist", None)
+    monkeypatch.setitem(sys.modules, "memberlist.profiles", None)
+    site = small_site()
+    site.statuses["n1"]["gossip"]["profile"] = "compat"
+    assert_outage(loss_of("ingress/shop", site), "up to 16 s", "compat")
