@@ -58,7 +58,7 @@ _ALL: Final = (
         "LB002",
         "Pool exhausted",
         "No pool that the Service may use has a free IP.",
-        "Extend a pool in the missing IP family, or delete unneeded Services. `lbctl pools` shows usage.",
+        "Extend a pool that the Service may use, or delete unneeded Services. `lbctl pools` shows usage.",
         Symptom.NONE,
         ("POOL_EXHAUSTED",),
     ),

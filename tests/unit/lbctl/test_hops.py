@@ -11,6 +11,7 @@ from lbctl.commands import doctor, explain
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.network_probes import conclude
 from tests.support.lbctl.clusters import ADDRESS, a_service, announced
+from tests.unit.lbctl.faults import FAULTS
 from tests.unit.lbctl.situations import FAULTY, HEALTHY, UDP, event, from_node, owner, pods, routed
 
 ACCEPTED, REFUSED, FORBIDDEN, NO_RESULT = Attempt.ACCEPTED, Attempt.REFUSED, Attempt.FORBIDDEN, Attempt.NO_RESULT
@@ -201,3 +202,11 @@ def test_a_terminal_gets_80_columns_and_a_pipe_the_sentence(run, monkeypatch):
     printed = run(facts, closed, output="text")
     assert max(map(len, printed.splitlines())) <= 80
     assert "first of" not in printed
+
+
+def test_a_full_pool_is_not_said_to_lack_an_ip_family(capsys):
+    _, facts = FAULTS["a pool is full"]
+    explain.render(facts, "other", "default", "text")
+    printed = capsys.readouterr().out
+    assert "LB002: Extend a pool" in printed
+    assert "family" not in printed
