@@ -521,7 +521,7 @@ _ALL: Final = (
     ),
     Code(
         "LB067",
-        "No endpoint has the port",
+        "Target port closed or missing",
         "kube-proxy rejects traffic to this port of the Service, or the Pods do not listen on its targetPort.",
         "Match the Service's targetPort and protocol to a container port. Without a selector, match the EndpointSlice's port name.",
         Symptom.REFUSED | Symptom.TIMEOUT,

@@ -210,3 +210,8 @@ def test_a_full_pool_is_not_said_to_lack_an_ip_family(capsys):
     printed = capsys.readouterr().out
     assert "LB002: Extend a pool" in printed
     assert "family" not in printed
+
+
+def test_the_summary_of_a_closed_port_says_that_it_is_closed(run):
+    closed = replace(WEB, on_localhost=REFUSED, on_ip=REFUSED)
+    assert "Target port closed" in run(owner(), closed)["summary"]
