@@ -30,6 +30,21 @@ def merged_by_severity(
     return by_severity(merged(ranked))
 
 
+def restated(findings: Sequence[Finding], beside: Iterable[Finding] = ()) -> tuple[Finding, ...]:
+    """Return the findings, with "all nodes are excluded" in place of "this node is", if that is among or `beside` them."""
+    all_excluded = next((finding for finding in (*findings, *beside) if finding.code == "LB065"), None)
+    if all_excluded is None:
+        return tuple(findings)
+    advice = f"{all_excluded.remedy} Or run `lbctl maintenance stop NODE`, or start speakers with --ignore-exclude-lb."
+    results = []
+    for finding in findings:
+        if finding.code in {"LB034", "LB065"}:
+            results.append(replace(all_excluded, advice=advice, service=finding.service))
+        else:
+            results.append(finding)
+    return tuple(results)
+
+
 def _as_one(repeats: Sequence[Finding]) -> Finding:
     """Return the first finding, with the places and Services of the others in its message."""
     first = repeats[0]

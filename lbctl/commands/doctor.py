@@ -21,6 +21,7 @@ from lbctl.analysis.doctor.framework import CheckResult, without_repeats
 from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
 from lbctl.analysis.planners.changes import applied
+from lbctl.analysis.repeats import restated
 from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment, pod_ports
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
@@ -63,6 +64,9 @@ def render(
         results += [services(facts, explained), *probe_results]
         conclusive = conclusive and not overview.unverified(facts, explained)
     results += api_ip.results(facts, api_ip_pods)
+    if output == "text":
+        failures = [finding for result in results for finding in result.findings]
+        results = [replace(result, findings=restated(result.findings, failures)) for result in results]
     if output in {"json", "yaml"}:
         print(format_data([_data(result) for result in results], output))
     elif sys.stdout.isatty():

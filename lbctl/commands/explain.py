@@ -19,6 +19,7 @@ from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import key_mismatches, result_data, stale_caches
 from lbctl.analysis.planners.prediction import predict
+from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import path as request_path
 from lbctl.commands import explain_node, explain_request, hop_table, who
 from lbctl.facts import collect, environment, pending_pods, pod_ports
@@ -107,7 +108,7 @@ def _print(explanation: Explanation, facts: Facts, *, wide: bool) -> None:
     path = follow(explanation, facts)
     for line in hop_table.lines(path, wide=wide):
         print(line)
-    fixes = [(finding.code, finding.remedy) for finding in explanation.findings + explanation.warnings]
+    fixes = [(finding.code, finding.remedy) for finding in restated(explanation.findings + explanation.warnings)]
     for code, remedy in dict.fromkeys(fixes):
         print(format_message(f"{code}: {remedy}"))
     for line in hop_table.advice(path.hops):

@@ -8,6 +8,7 @@ from typing import Final
 
 from config.text import LINE_MAX
 from lbctl.analysis.findings import by_severity
+from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests.path import RequestPath
 from lbctl.analysis.requests.results import some
 from lbctl.commands import hop_table
@@ -52,7 +53,7 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
         for line in hop_table.rows(section.hops, section.remarks, width, wide=wide):
             print(line)
     print(colour_status(format_message(f"{path.status}  {path.summary}")))
-    for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in path.findings):
+    for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in restated(path.findings)):
         print(format_message(f"{code}: {remedy}", longest=LINE_MAX))
     if path.status == "FAIL":
         return

@@ -20,7 +20,7 @@ from lbctl.analysis.explain.explanation import SHARES, Explanation, Step
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import compiled
-from lbctl.analysis.repeats import merged
+from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts
@@ -88,7 +88,7 @@ class Hop:
     @property
     def lines(self) -> list[str]:
         """Its problems, and then what else is known."""
-        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(self.findings)]
+        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(restated(self.findings))]
         if self.text and not any(finding.text in self.text for finding in self.findings):
             lines.append(self.text)
         return lines
