@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import GROUP
+from lbctl.options import CommandError
 from lbctl.routes import parse
 from lbctl.routes.model import Ingress, Listed, Routing
 from metallb_py.kube.client import KubeClient
@@ -18,6 +19,20 @@ from metallb_py.kube.resources import INGRESS_CLASSES, INGRESSES, Resource
 T = TypeVar("T")
 HTTP_ROUTES: Final = Resource(GROUP, "v1", "httproutes", "HTTPRoute", RawObject)
 GATEWAY_CLASSES: Final = Resource(GROUP, "v1", "gatewayclasses", "GatewayClass", RawObject, namespaced=False)
+
+
+async def named(client: KubeClient, resource: Resource[RawObject], namespace: str, name: str) -> RawObject | None:
+    """Return one object, also to a user who may not list its kind; None if it does not exist.
+
+    Raises:
+        CommandError: it could not be read.
+    """
+    try:
+        return await client.get(resource, name, namespace)
+    except NotFound:
+        return None
+    except KubeError as error:
+        raise CommandError(f"cannot read {resource.kind} {namespace}/{name}: {error.message}") from error
 
 
 async def listed(
@@ -50,3 +65,13 @@ async def routing(client: KubeClient, namespace: str) -> Routing:
         listed(client, GATEWAY_CLASSES, parse.controller_class, namespace),
     )
     return Routing(*lists)
+
+
+async def ingress_addresses(client: KubeClient, namespace: str, name: str) -> list[str] | None:
+    """Return the IPs and host names in an Ingress's status; None if it does not exist. It is kept for users of 0.11.
+
+    Raises:
+        CommandError: it could not be read.
+    """
+    raw = await named(client, INGRESSES, namespace, name)
+    return None if raw is None else list(parse.ingress(raw).addresses)

@@ -11,7 +11,6 @@ from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import GROUP
 from lbctl.facts import api, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
-from lbctl.options import CommandError
 from lbctl.routes import matching, parse, read
 from lbctl.routes.model import Gateway, Ingress, Route, Routing, Survey
 from lbctl.routes.url import Url
@@ -40,12 +39,10 @@ async def of_object(client: KubeClient, kind: str, namespace: str, name: str) ->
         CommandError: it could not be read.
     """
     resource, reduce = _KINDS[kind]
-    try:
-        subject = reduce(await client.get(resource, name, namespace))
-    except NotFound:
+    raw = await read.named(client, resource, namespace, name)
+    if raw is None:
         return None
-    except KubeError as error:
-        raise CommandError(f"cannot read {resource.kind} {namespace}/{name}: {error.message}") from error
+    subject = reduce(raw)
     routing = await read.routing(client, namespace)
     if isinstance(subject, Route):
         return of_routes(routing, subject)

@@ -15,6 +15,7 @@ import pytest
 
 from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
+from lbctl import subjects
 from metallb_py.kube.resources import (
     ENDPOINT_SLICES,
     INGRESSES,
@@ -172,6 +173,14 @@ async def test_a_tenant_finds_its_service_in_a_namespace_named_like_a_kind(clust
     await allow(cluster, "tenant", {"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}, namespace="ingress")
     _, output = await shop("explain ingress/shop --as tenant -o json")
     assert json.loads(output)["service"] == "ingress/shop"
+
+
+@pytest.mark.usefixtures("shop")
+async def test_ingress_addresses_works_under_its_released_name(cluster: Cluster) -> None:
+    assert await subjects.ingress_addresses(cluster.client, "default", "shpo") is None
+    assert await subjects.ingress_addresses(cluster.client, "default", "shop") == []
+    await publish(cluster, "192.168.20.20")
+    assert await subjects.ingress_addresses(cluster.client, "default", "shop") == ["192.168.20.20"]
 
 
 async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
