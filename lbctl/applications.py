@@ -15,9 +15,9 @@ from lbctl.output.terminal import report_progress
 from lbctl.routes import read
 from lbctl.routes.model import Ingress, Listed
 from metallb_py.kube.client import KubeClient
-from metallb_py.kube.errors import KubeError
+from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import Pod
-from metallb_py.kube.resources import PODS
+from metallb_py.kube.resources import INGRESSES, PODS
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +26,8 @@ class Applications:
 
     ingresses: Listed[Ingress] = field(default_factory=Listed)
     pods: Mapping[str, Pod] | None = None
+    forbidden: tuple[str, ...] = ()
+    """The resources that the user may not list in all namespaces."""
 
 
 UNREAD: Final = Applications()
@@ -42,20 +44,23 @@ def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
     async def read_applications(client: KubeClient, facts: Facts) -> Facts:
         nonlocal applications
         report_progress(f"lbctl {options.subcommand}: reading Ingresses and Pods")
-        ingresses = await read.ingresses(client, options.namespace)
-        applications = Applications(ingresses, await _pods(client))
+        applications = await _read(client, options.namespace)
         return facts
 
     facts = collect_facts(options, read_applications)
     return facts, applications
 
 
-async def _pods(client: KubeClient) -> Mapping[str, Pod] | None:
+async def _read(client: KubeClient, namespace: str) -> Applications:
+    ingresses = await read.ingresses(client, namespace)
+    forbidden = (INGRESSES.plural,) if ingresses.forbidden else ()
     try:
         listing = await client.list_all(PODS.reduced(_owners_and_volumes))
+    except Forbidden:
+        return Applications(ingresses, None, (*forbidden, PODS.plural))
     except KubeError:
-        return None
-    return {pod.key: pod for pod in listing.items}
+        return Applications(ingresses, None, forbidden)
+    return Applications(ingresses, {pod.key: pod for pod in listing.items}, forbidden)
 
 
 def _owners_and_volumes(pod: Pod) -> Pod:

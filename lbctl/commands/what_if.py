@@ -121,6 +121,10 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
         if problem := _not_found(node, facts):
             raise CommandError(problem)
         predicted = forecast(facts, running, node, lambda step: update(f"lbctl what-if: {step}"))
+    if running.forbidden:
+        resources = " and ".join(running.forbidden)
+        warning = f"warning: no permission to list {resources} in all namespaces; grant that with a ClusterRole"
+        print(format_message(warning), file=sys.stderr)
     if predicted is None:
         collect.print_sources(facts, EXIT_ERROR, options)
         raise CommandError("a forecast needs to list all Services, EndpointSlices, Nodes, Namespaces and configuration")

@@ -178,6 +178,8 @@ class Listed(Generic[T]):
 
     items: tuple[T, ...] = ()
     complete: bool = False
+    forbidden: bool = False
+    """Whether the user may not list them in all namespaces."""
 
     def __iter__(self) -> Iterator[T]:
         return iter(self.items)

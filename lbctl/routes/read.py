@@ -12,7 +12,7 @@ from lbctl.options import CommandError
 from lbctl.routes import parse
 from lbctl.routes.model import Ingress, Listed, Routing
 from metallb_py.kube.client import KubeClient
-from metallb_py.kube.errors import KubeError, NotFound
+from metallb_py.kube.errors import Forbidden, KubeError, NotFound
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import INGRESS_CLASSES, INGRESSES, Resource
 
@@ -39,15 +39,19 @@ async def listed(
     client: KubeClient, resource: Resource[RawObject], reduce: Callable[[RawObject], T], namespace: str
 ) -> Listed[T]:
     """Return all objects of a kind, or else those in one namespace. A kind without a CRD has none."""
+    forbidden = False
     for where in (None, namespace):
         try:
             listing = await client.list_all(resource, namespace=where)
         except NotFound:
             return Listed(complete=True)
+        except Forbidden:
+            forbidden = True
+            continue
         except KubeError:
             continue
-        return Listed(tuple(map(reduce, listing.items)), complete=where is None)
-    return Listed()
+        return Listed(tuple(map(reduce, listing.items)), complete=where is None, forbidden=forbidden)
+    return Listed(forbidden=forbidden)
 
 
 async def ingresses(client: KubeClient, namespace: str) -> Listed[Ingress]:

@@ -28,7 +28,7 @@ from metallb_py.kube.resources import (
 )
 from tests.integration.controller.gateways import DEFINITION, LISTENER
 from tests.integration.lbctl.commands import lbctl
-from tests.integration.permissions import allow, create
+from tests.integration.permissions import allow, bind_reader, create
 from tests.support.api_servers import define
 from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.support.controller.cluster import Cluster, a_cluster
@@ -181,6 +181,19 @@ async def test_ingress_addresses_works_under_its_released_name(cluster: Cluster)
     assert await subjects.ingress_addresses(cluster.client, "default", "shop") == []
     await publish(cluster, "192.168.20.20")
     assert await subjects.ingress_addresses(cluster.client, "default", "shop") == ["192.168.20.20"]
+
+
+async def test_what_if_names_the_permissions_that_the_reader_roles_lack(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await bind_reader(cluster, "reader")
+    what_if = ("what-if", "--kubeconfig", str(cluster.server.kubeconfig), "--as", "reader")
+    for flags in ((), ("--fail-above=1h",), ("-o", "json")):
+        assert await lbctl(*what_if, *flags) == 2
+        assert "no permission to list ingresses and pods in all namespaces" in capsys.readouterr().err
+    await allow(cluster, "reader", {"apiGroups": ["networking.k8s.io"], "resources": ["ingresses"], "verbs": ["list"]})
+    assert await lbctl(*what_if) == 2
+    assert "no permission to list pods in all namespaces" in capsys.readouterr().err
 
 
 async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

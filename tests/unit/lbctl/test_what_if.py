@@ -19,6 +19,7 @@ from lbctl.commands import build_parser
 from lbctl.commands.what_if import render_forecast
 from lbctl.dashboard.page import Freshness, page
 from lbctl.dashboard.view import view
+from lbctl.routes.model import Listed
 from memberlist.profiles import PROFILES
 from speaker.decide.failover_scope import ANNOTATION
 from tests.support.lbctl.sites import CLAIM, SiteBuilder, large_site, small_site
@@ -185,6 +186,14 @@ def test_unread_pods_count_as_stateful_and_pass_no_limit():
     predicted = forecast(site.facts(), replace(site.applications(), pods=None))
     assert_outage(predicted.rows[0].loss, "up to 56 s", "could not be read")
     assert render_forecast(predicted, 60, "text") == 2
+
+
+@pytest.mark.parametrize("limit_s", [None, 60])
+def test_unread_ingresses_make_the_result_unknown(limit_s):
+    site = SiteBuilder()
+    site.load_balancer("web")
+    predicted = forecast(site.facts(), replace(site.applications(), ingresses=Listed()))
+    assert render_forecast(predicted, limit_s, "text") == 2
 
 
 @pytest.mark.parametrize(("node", "limit_s", "status"), [(None, None, 0), (None, 3600, 1), ("n1", 90, 1), ("n1", 91, 0)])
