@@ -79,7 +79,7 @@ def inspect(cluster: Cluster, last_digest: str) -> Comparison:
     listing = json.loads(printed) if printed else {"items": []}
     live = listing.get("items", [listing])  # A single object comes without a list.
     comparison = compare(list(yaml_text.load_all(bundle)), live, last_digest)
-    if comparison.state is State.CUSTOMIZED and f"Service/{NAME}" not in map(name_of, live):
+    if comparison.state is State.CUSTOMIZED and not is_installed(live):
         raise DeployError(
             "ingress-nginx is not installed, but the bundle would overwrite some of your objects",
             f"See `kubectl diff -k {BUNDLE}`. Apply the bundle yourself, or omit INGRESS.",
@@ -87,9 +87,16 @@ def inspect(cluster: Cluster, last_digest: str) -> Comparison:
     return comparison
 
 
+def is_installed(live: Iterable[Document]) -> bool:
+    """Return whether the bundle's Service exists, and not alone, as it does after a restore."""
+    names = {name_of(document) for document in live if document["kind"] != "Namespace"}
+    return f"Service/{NAME}" in names and len(names) > 1
+
+
 def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: str) -> Comparison:
     """Tell an older bundle from a customized one. An overlay shows in what was last applied, and a patch in the object."""
     existing = {name_of(document): document for document in live}
+    applied = {name: last_applied(document) for name, document in existing.items()}
     missing = []
     applied_otherwise = []
     patched = []
@@ -99,11 +106,13 @@ def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: s
             missing.append(wanted)
         elif wanted["kind"] == "Namespace":
             continue
+        elif _is_restored(current) and _contains(current, wanted):
+            applied[name_of(wanted)] = wanted
         elif not _contains(current, last_applied(current)):
             patched.append(wanted)
         elif last_applied(current) != wanted:
             applied_otherwise.append(wanted)
-    is_a_bundle = digest(map(last_applied, live)) in {*RELEASED, last_digest}
+    is_a_bundle = digest(applied.values()) in {*RELEASED, last_digest}
     if patched or (applied_otherwise and not is_a_bundle):
         state = State.CUSTOMIZED
     elif applied_otherwise:
@@ -125,6 +134,11 @@ def digest(documents: Iterable[Document]) -> str:
     counted = [document for document in documents if document and document.get("kind") != "Namespace"]
     texts = sorted(json.dumps(document, sort_keys=True) for document in counted)
     return hashlib.sha256("".join(texts).encode()).hexdigest()[:16]
+
+
+def _is_restored(document: Document) -> bool:
+    """Return whether an object comes from a backup. kubectl then records the whole saved object as last applied."""
+    return "uid" in last_applied(document).get("metadata", {})
 
 
 def _contains(live: Any, applied: Any, field: str = "") -> bool:

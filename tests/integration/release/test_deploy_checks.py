@@ -7,7 +7,7 @@ import json
 import os
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import pytest
 import yaml
@@ -23,7 +23,8 @@ from tests.support.marks import long
 from tests.support.ports import free_port
 from tests.support.programs import skip_if_missing
 from tools.deploy import ingress
-from tools.deploy.cluster import Cluster
+from tools.deploy.cluster import Cluster, Document
+from tools.deploy.shell import DeployError
 
 HELM = "helm upgrade --install metallb charts/metallb-py -n metallb-system --create-namespace"
 
@@ -111,7 +112,17 @@ def test_a_release_without_a_record_keeps_what_helm_has_set(clone: Clone) -> Non
     clone.shell("helm uninstall metallb -n metallb-system")
 
 
-def test_only_an_untouched_ingress_bundle_is_upgraded(clone: Clone, monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
+def restore_only_the_service(clone: Clone, cluster: Cluster, bundle: Sequence[Document]) -> None:
+    """Leave of the bundle what the manual's restore brings back. A customized Service must not pass for an installation."""
+    clone.shell(f"kubectl get service {ingress.NAME} -n {ingress.NAMESPACE} -o yaml > services.yaml")
+    clone.shell(f"kubectl delete -n {ingress.NAMESPACE} {' '.join(map(ingress.name_of, bundle))}")
+    clone.shell("sed 's/targetPort: https/targetPort: http/' services.yaml | kubectl create -f -")
+    with pytest.raises(DeployError, match="not installed"):
+        ingress.inspect(cluster, "")
+    clone.shell("kubectl delete -f services.yaml && kubectl create -f services.yaml")
+
+
+def test_only_an_untouched_or_restored_ingress_bundle_is_upgraded(clone: Clone, monkeypatch, tmp_path) -> None:
     for name, value in clone.environment.items():
         monkeypatch.setenv(name, value)
     cluster = Cluster(clone.shell("kubectl config current-context").strip())
@@ -120,7 +131,15 @@ def test_only_an_untouched_ingress_bundle_is_upgraded(clone: Clone, monkeypatch:
     patch = f"kubectl patch -n {ingress.NAMESPACE}"
 
     clone.shell(f"kubectl create namespace {ingress.NAMESPACE}")
-    ingress.apply(cluster, ingress.inspect(cluster, "").differing)
+    bundle = ingress.inspect(cluster, "").differing
+    ingress.apply(cluster, bundle)
+    assert ingress.inspect(cluster, "").state is ingress.State.CURRENT
+
+    restore_only_the_service(clone, cluster, bundle)
+    restored = ingress.inspect(cluster, "")
+    assert restored.state is ingress.State.MISSING
+    ingress.apply(cluster, restored.differing)
+
     clone.shell(f"""{patch} service/{ingress.NAME} -p '{{"spec": {{"ports": [{{"name": "git", "port": 2222}}]}}}}'""")
     file = tmp_path / ingress.BUNDLE / "20-controller.yaml"
     file.write_text(file.read_text().replace("grace-period=5", "grace-period=6"))
