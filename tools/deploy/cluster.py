@@ -119,7 +119,7 @@ def provide_clients() -> None:
     download = [shell.PYTHON, "-m", "lab.cluster.binaries", *missing]
     printed = shell.output(download, f"cannot get {names}", f"Install {names}.", timeout_s=shell.CHANGE_TIMEOUT_S, shown=False)
     folder = printed.splitlines()[-1]
-    shell.detail(f"$ export PATH=$PATH:{folder}")
+    shell.note(f"For your own commands: export PATH=$PATH:{shlex.quote(folder)}")
     os.environ["PATH"] += f"{os.pathsep}{folder}"
 
 

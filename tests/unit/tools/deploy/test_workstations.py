@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tools.deploy import image, nodes, ssh
+from tools.deploy import cluster, image, nodes, shell, ssh
 
 
 @pytest.fixture
@@ -16,6 +16,14 @@ def put(tmp_path, monkeypatch):
 
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     return program
+
+
+def test_the_user_learns_where_the_downloaded_helm_is(put, tmp_path, monkeypatch, capsys):
+    put("python", "echo /my cache")
+    monkeypatch.setattr(shell, "PYTHON", tmp_path / "python")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    cluster.provide_clients()
+    assert "export PATH=$PATH:'/my cache'" in capsys.readouterr().out
 
 
 def ctr_command(version, labels):
