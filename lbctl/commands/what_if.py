@@ -50,6 +50,8 @@ def render_forecast(predicted: Forecast, limit_s: float | None, output: str) -> 
         status, verdict = _verdict(predicted, limit_s)
     if output in {"json", "yaml"}:
         print(format_data(outage_table.as_data(predicted), output))
+        if verdict and status != EXIT_OK:
+            print(format_message(verdict), file=sys.stderr)
         return status
     print("\n".join(outage_table.lines(predicted, wide=output == "wide")))
     if verdict:
@@ -66,8 +68,10 @@ def _verdict(predicted: Forecast, limit_s: float) -> tuple[int, str]:
         )
     outages = [row.loss.outage for row in predicted.rows]
     has_subjects = any(row.subject.kind is not Kind.DNS for row in predicted.rows)
-    if predicted.gaps or UNKNOWN in outages or not has_subjects:
+    if predicted.gaps or UNKNOWN in outages:
         return EXIT_ERROR, f"UNKNOWN  Too little is known to rule out an outage of more than {limit_s:g} s."
+    if not has_subjects:
+        return EXIT_ERROR, "UNKNOWN  There is no LoadBalancer Service or Ingress to judge. Check the namespace and the context."
     return EXIT_OK, f"OK  No predicted outage exceeds {limit_s:g} s."
 
 

@@ -211,6 +211,13 @@ def test_no_limit_passes_without_evidence():
     assert render_forecast(site.forecast(), 60, "text") == 2
 
 
+def test_with_json_the_reason_for_a_failure_goes_to_standard_error(capsys):
+    assert render_forecast(SiteBuilder().forecast(), 5, "json") == 2
+    printed = capsys.readouterr()
+    assert json.loads(printed.out)["outages"] == []
+    assert "no LoadBalancer Service or Ingress" in printed.err
+
+
 def test_json_has_the_successors_and_the_remedy(capsys):
     render_forecast(small_site().forecast(), None, "json")
     rows = {row["name"]: row for row in json.loads(capsys.readouterr().out)["outages"]}
