@@ -209,7 +209,8 @@ async def _forwarded_connections(client: KubeClient, node: str, namespace: str) 
         count = steering.forwarded_to(node, queried)
         if count is not None:
             advice = "; repeat this command to count again" if count else ""
-            return f"{count} open connections still pass through it{advice}"
+            phrase = "connection still passes" if count == 1 else "connections still pass"
+            return f"{count} open {phrase} through it{advice}"
         await asyncio.sleep(COUNT_POLL_S)
     return "open connections may still pass through it: its speaker has not counted them"
 
