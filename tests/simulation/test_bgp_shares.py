@@ -14,7 +14,8 @@ from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.probe_filter import ProbeFilter
 from tests.support.simulated_cluster.story import Ip, Layout
 
-each_seed = pytest.mark.parametrize("seed", range(9 if LONG else 1))
+SEEDS = range(9 if LONG else 1)
+each_seed = pytest.mark.parametrize("seed", SEEDS)
 """A seed also sets the number of nodes, from 2 to 4."""
 
 
@@ -193,12 +194,15 @@ def test_closed_memberlist_port_breaks_no_connection(seed):
     simulate(script, seed, sprays=False)
 
 
-@each_seed
-def test_turning_on_and_off_breaks_no_connection(seed, request):
-    if seed == 1:
-        reason = "a connection that opens while shares begin can break, if a node in its lap has no rules yet"
-        request.applymarker(pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
+opens_while_shares_begin = pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="a connection that opens while shares begin can break, if a node in its lap has no rules yet",
+)
 
+
+@pytest.mark.parametrize("seed", [*SEEDS, pytest.param(67, marks=[long, opens_while_shares_begin])])
+def test_turning_on_and_off_breaks_no_connection(seed):
     async def script(controls, connections):
         annotate(controls, direct=True)
         await keep_connecting(connections, 1.5, interval_s=0.02)
