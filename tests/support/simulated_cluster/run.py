@@ -22,6 +22,8 @@ from tests.support.virtual_time import Gate, VirtualLoop
 
 BOOTED_AT: Final = 1000.0
 """The daemons take the time 0 for "never"."""
+COLLECT_ABOVE_BLOCKS: Final = 4_000_000
+"""About 600 MiB. Finished clusters are in the oldest generation, which a process of pytest hardly ever collects by itself."""
 
 
 def run_story(story: Story, flags: Sequence[str] = ()) -> Outcome:
@@ -98,6 +100,8 @@ def _clean_up(world: World, runner: asyncio.Runner) -> None:
 @contextmanager
 def _without_garbage_collection() -> Iterator[None]:
     """A collection would run the `finally` clauses of a killed process, and at a time that no seed decides."""
+    if sys.getallocatedblocks() > COLLECT_ABOVE_BLOCKS:
+        gc.collect()
     was_enabled = gc.isenabled()
     gc.disable()
     try:
