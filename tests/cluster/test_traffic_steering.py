@@ -245,21 +245,22 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluste
     ip = expose(cluster, "local", externalTrafficPolicy="Local")  # No connection depends on the other node's Pod.
     first = owner(cluster, ip)
     wait_until_idle(cluster)
-    with unbroken_connections(cluster, ip):
+    other_macs = "|".join(node.mac for node in cluster.topology.nodes if node.name != first)
+    until_moved = f"until ip neighbour show {ip} | grep -qE '{other_macs}'; do sleep 0.05; done"
+    with unbroken_connections(cluster, ip), connections(cluster, ip) as held:
         if kind == "speaker":
             cluster.service(first, "kubelet").pause()
             cluster.kill_container(first, "speaker")
         else:
             cluster.inject(faults.Loss(100, first) if kind == "silence" else faults.LinkDown(first))
-        wait_for(lambda: cluster.announcer(ip) not in {first, None}, "another node to announce", retry=CommandError)
-        interim = cluster.announcer(ip) or ""
-        with connections(cluster, ip) as held:
-            held.open(5)
-            cluster.heal()
-            cluster.service(first, "kubelet").resume()
-            assert owner(cluster, ip, other_than=interim) == first
-            wait_until_all_succeed(cluster, ip)
-            assert not held.broken()
+        # The fault must end within FORWARD_TO_LOST_S of the move. On a busy host, wait_for() polls too slowly for that.
+        cluster.run("client", "timeout", "60", "sh", "-c", until_moved)
+        (interim,) = held.open(5)
+        cluster.heal()
+        cluster.service(first, "kubelet").resume()
+        assert owner(cluster, ip, other_than=interim) == first
+        wait_until_all_succeed(cluster, ip)
+        assert not held.broken()
     wait_until_idle(cluster)
 
 
