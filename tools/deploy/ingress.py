@@ -101,16 +101,17 @@ def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: s
     applied_otherwise = []
     patched = []
     for wanted in bundle:
-        current = existing.get(name_of(wanted))
+        name = name_of(wanted)
+        current = existing.get(name)
         if current is None:
             missing.append(wanted)
         elif wanted["kind"] == "Namespace":
             continue
-        elif _is_restored(current) and _contains(current, wanted):
-            applied[name_of(wanted)] = wanted
-        elif not _contains(current, last_applied(current)):
+        elif _is_from_backup(applied[name]) and _contains(current, wanted):
+            applied[name] = wanted
+        elif not _contains(current, applied[name]):
             patched.append(wanted)
-        elif last_applied(current) != wanted:
+        elif applied[name] != wanted:
             applied_otherwise.append(wanted)
     is_a_bundle = digest(applied.values()) in {*RELEASED, last_digest}
     if patched or (applied_otherwise and not is_a_bundle):
@@ -136,9 +137,9 @@ def digest(documents: Iterable[Document]) -> str:
     return hashlib.sha256("".join(texts).encode()).hexdigest()[:16]
 
 
-def _is_restored(document: Document) -> bool:
-    """Return whether an object comes from a backup. kubectl then records the whole saved object as last applied."""
-    return "uid" in last_applied(document).get("metadata", {})
+def _is_from_backup(applied: Document) -> bool:
+    """Return whether a last applied configuration is a whole saved object, as it is after a restore."""
+    return "uid" in applied.get("metadata", {})
 
 
 def _contains(live: Any, applied: Any, field: str = "") -> bool:
