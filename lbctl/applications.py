@@ -13,7 +13,7 @@ from lbctl.facts.collect import collect_facts
 from lbctl.facts.model import Facts
 from lbctl.output.terminal import report_progress
 from lbctl.routes import read
-from lbctl.routes.model import Ingress, Listed
+from lbctl.routes.model import Ingress, Listed, ListOutcome
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import Pod
@@ -53,7 +53,7 @@ def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
 
 async def _read(client: KubeClient, namespace: str) -> Applications:
     ingresses = await read.ingresses(client, namespace)
-    forbidden = (INGRESSES.plural,) if ingresses.forbidden else ()
+    forbidden = (INGRESSES.plural,) if ingresses.outcome is ListOutcome.FORBIDDEN else ()
     try:
         listing = await client.list_all(PODS.reduced(_owners_and_volumes))
     except Forbidden:

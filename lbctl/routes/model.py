@@ -172,14 +172,26 @@ class ControllerClass:
     conditions: tuple[Condition, ...]
 
 
+class ListOutcome(Enum):
+    """The result of listing a kind in all namespaces."""
+
+    COMPLETE = auto()
+    FORBIDDEN = auto()
+    UNKNOWN = auto()
+    """The request failed, or was not made."""
+
+
 @dataclass(frozen=True, slots=True)
 class Listed(Generic[T]):
-    """The objects of a kind that could be read. Only if they are `complete` does a missing one not exist."""
+    """The objects of a kind that could be read."""
 
     items: tuple[T, ...] = ()
-    complete: bool = False
-    forbidden: bool = False
-    """Whether the user may not list them in all namespaces."""
+    outcome: ListOutcome = ListOutcome.UNKNOWN
+
+    @property
+    def complete(self) -> bool:
+        """Whether an object that is missing here does not exist."""
+        return self.outcome is ListOutcome.COMPLETE
 
     def __iter__(self) -> Iterator[T]:
         return iter(self.items)

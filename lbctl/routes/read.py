@@ -10,7 +10,7 @@ from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import GROUP
 from lbctl.options import CommandError
 from lbctl.routes import parse
-from lbctl.routes.model import Ingress, Listed, Routing
+from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
 from metallb_py.kube.objects import RawObject
@@ -39,19 +39,21 @@ async def listed(
     client: KubeClient, resource: Resource[RawObject], reduce: Callable[[RawObject], T], namespace: str
 ) -> Listed[T]:
     """Return all objects of a kind, or else those in one namespace. A kind without a CRD has none."""
-    forbidden = False
+    outcome = ListOutcome.UNKNOWN
     for where in (None, namespace):
         try:
             listing = await client.list_all(resource, namespace=where)
         except NotFound:
-            return Listed(complete=True)
+            return Listed(outcome=ListOutcome.COMPLETE)
         except Forbidden:
-            forbidden = True
+            outcome = ListOutcome.FORBIDDEN
             continue
         except KubeError:
             continue
-        return Listed(tuple(map(reduce, listing.items)), complete=where is None, forbidden=forbidden)
-    return Listed(forbidden=forbidden)
+        if where is None:
+            outcome = ListOutcome.COMPLETE
+        return Listed(tuple(map(reduce, listing.items)), outcome)
+    return Listed(outcome=outcome)
 
 
 async def ingresses(client: KubeClient, namespace: str) -> Listed[Ingress]:

@@ -27,7 +27,7 @@ from lbctl.analysis.outages.node_loss import NodeLoss
 from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.takeover import Takeovers
 from lbctl.applications import Applications
-from lbctl.routes.model import Backend, Ingress, Listed, PathMatch, Rule
+from lbctl.routes.model import Backend, Ingress, Listed, ListOutcome, PathMatch, Rule
 from metallb_py.kube.resources import PODS
 from speaker.decide.failover_scope import ANNOTATION
 from tests.support.losses.allowed_losses import Backends, Traffic
@@ -193,7 +193,7 @@ def _ask(cluster: Cluster, flags: tuple[str, ...], victim: str) -> tuple[dict[Se
     daemons = tuple(dataclasses.replace(daemon, arguments=flags) for daemon in facts.daemons)
     facts = dataclasses.replace(facts, daemons=daemons)
     pods = {pod.key: pod for pod in map(PODS.from_mapping, cluster.api.documents(PODS.path()))}
-    predicted = forecast(facts, Applications(Listed(tuple(_ingresses(cluster)), complete=True), pods), victim)
+    predicted = forecast(facts, Applications(Listed(tuple(_ingresses(cluster)), ListOutcome.COMPLETE), pods), victim)
     losses = {str(row.subject): row.loss for row in predicted.rows}
     site = Site(facts, pods)
     lost = NodeLoss(site, Takeovers(facts, site.world), victim)

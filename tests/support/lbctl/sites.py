@@ -7,7 +7,7 @@ from itertools import count
 
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.applications import Applications
-from lbctl.routes.model import Backend, Ingress, Listed, PathMatch, Rule
+from lbctl.routes.model import Backend, Ingress, Listed, ListOutcome, PathMatch, Rule
 from metallb_py.kube.resources import PODS
 from speaker.inputs.stores import CONTROL_PLANE_LABEL
 from tests.support.lbctl.clusters import a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, an_object
@@ -90,7 +90,7 @@ class SiteBuilder:
 
     def applications(self):
         pods = {pod.key: pod for pod in map(PODS.from_mapping, self._pods)}
-        return Applications(Listed(tuple(self._ingresses), complete=True), pods)
+        return Applications(Listed(tuple(self._ingresses), ListOutcome.COMPLETE), pods)
 
     def forecast(self, node=None):
         return forecast(self.facts(), self.applications(), node)

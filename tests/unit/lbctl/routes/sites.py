@@ -5,7 +5,7 @@ from dataclasses import replace
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Environment
 from lbctl.routes import matching, parse
-from lbctl.routes.model import Listed, Routing
+from lbctl.routes.model import Listed, ListOutcome, Routing
 from lbctl.routes.survey import of_routes
 from lbctl.routes.url import parse_url
 from metallb_py.kube.resources import INGRESSES
@@ -97,7 +97,7 @@ def site(subject, *changes, resolved=(ADDRESS,)):
 
     def listed(kind, reduce=lambda raw: raw):
         of_kind = [INGRESSES.from_mapping(document) for document in documents if document["kind"] == kind]
-        return Listed(tuple(map(reduce, of_kind)), complete=True)
+        return Listed(tuple(map(reduce, of_kind)), ListOutcome.COMPLETE)
 
     facts = a_cluster(*(document for document in documents if document["kind"] != "Pod"))
     facts = replace(facts, environment=Environment(pods=listed("Pod", parse_pod).items))
