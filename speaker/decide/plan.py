@@ -287,7 +287,7 @@ def _winner_outcome(service: Service, match: Match, ranking_text: str, world: Wo
             detail += f"; {address} is not announced: {selection.explanation}"
 
     if not announced:
-        explanations = [selection.explanation for selection in selections.values()]
+        explanations = dict.fromkeys(selection.explanation for selection in selections.values())
         return _Outcome(Reason.NO_USABLE_INTERFACE, "; ".join(explanations))
     announce = Announce(tuple(announced), _interned(usable), on_every_interface=requested is None)
     return _Outcome(Reason.WON_ELECTION, detail, announce, without_interface=tuple(without_interface))

@@ -361,6 +361,12 @@ def test_an_ipv6_address_needs_a_link_local_address() -> None:
     assert decision.detail == "eth0 has no IPv6 link-local address"
 
 
+def test_a_cause_that_both_ip_families_share_is_named_once() -> None:
+    web = a_service(address="192.0.2.10 2001:db8::1")
+    decision = decide(web, a_world("a", web, config=DUAL, links=(a_link(up=False),)))
+    assert decision.detail == "eth0 is down"
+
+
 def test_partial_dual_stack_announcement_is_explained() -> None:
     web = a_service(address="192.0.2.10 2001:db8::1")
     decision = decide(web, a_world("a", web, config=DUAL))
