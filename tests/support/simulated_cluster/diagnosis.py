@@ -45,17 +45,21 @@ def check(cluster: Cluster, clients: Clients, at: float) -> Iterator[Finding]:
 
     explained = overview.explanations(facts)
     by_key = {explanation.service: explanation for explanation in explained}
+    servable = list(explained)
     for service in cluster.services:
-        if not reach.serving_nodes(cluster, service):
-            continue
         explanation = by_key[f"default/{service.name}"]
+        if not reach.serving_nodes(cluster, service):
+            servable.remove(explanation)
+            if not doctor.services(facts, [explanation]).findings:
+                yield Finding("lbctl doctor passes a Service that no node serves", explanation.sentence, at, service.name)
+            continue
         true_nodes = announcers(service, clients)
         if _named_nodes(service, explanation) != true_nodes:
             detail = f"it is announced by {sorted(true_nodes)}, but: {explanation.sentence}"
             yield Finding("lbctl explain names the wrong nodes", detail, at, service.name)
 
     justified = _justified_codes(cluster)
-    for result in (*run_checks(facts), doctor.services(facts, explained)):
+    for result in (*run_checks(facts), doctor.services(facts, servable)):
         for failure in result.findings:
             if failure.code not in justified:
                 yield Finding(f"lbctl doctor fails a healthy cluster with {failure.code}", failure.text, at)
