@@ -129,8 +129,8 @@ def _set_up_ingress(plan: Plan, rollout: Rollout) -> None:
     if comparison.state is ingress.State.CUSTOMIZED:
         return
     shell.step("Setting up ingress-nginx")
-    if comparison.differing:
-        ingress.apply(plan.cluster, comparison.differing)
+    if comparison.to_apply:
+        ingress.apply(plan.cluster, comparison.to_apply)
     plan.record.ingress = comparison.digest
     plan.store.write(plan.record)
     ingress_rollout = replace(rollout, namespace=ingress.NAMESPACE, image=ingress.IMAGE, pull_remedy=ingress.PULL_REMEDY)

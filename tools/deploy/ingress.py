@@ -26,6 +26,8 @@ RELEASED: Final = frozenset({"a757d481c09c3979"})
 """The digest of each bundle since 0.10.0. A test requires that of the current one."""
 MERGED_LISTS: Final = frozenset({"containers", "env", "ports"})
 """`kubectl apply` keeps what others add to these. It replaces the bundle's other lists."""
+SETTINGS_KINDS: Final = frozenset({"Namespace", "Service", "ConfigMap"})
+"""Users create or restore these before they install the controller."""
 
 
 class State(Enum):
@@ -39,19 +41,35 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The bundle beside the cluster. `differing` are the objects that applying it would change."""
+    """The bundle beside the cluster, which lacks the `missing` objects, and has other versions of the `changed` ones."""
 
     state: State
-    differing: Sequence[Document]
+    missing: Sequence[Document]
+    changed: Sequence[Document]
     digest: str
+
+    @property
+    def to_apply(self) -> Sequence[Document]:
+        """The objects that a deployment applies."""
+        match self.state:
+            case State.MISSING:
+                return self.missing
+            case State.OUTDATED:
+                return [*self.missing, *self.changed]
+            case _:
+                return []
 
     @property
     def summary(self) -> str:
         """What a deployment will do."""
         sentence = f"ingress-nginx {self.state.value}"
-        if self.state in {State.OUTDATED, State.CUSTOMIZED}:
-            return f"{sentence}: {', '.join(map(name_of, self.differing))}"
-        return sentence
+        changed = [name_of(document) for document in self.changed]
+        if not changed:
+            return sentence
+        if self.state is State.MISSING:
+            return f"{sentence}. Your own objects stay as they are: {', '.join(changed)}"
+        missing = [f"{name_of(document)} (missing)" for document in self.missing]
+        return f"{sentence}: {', '.join(missing + changed)}"
 
 
 def require_no_other(classes_and_services: Iterable[Document]) -> None:
@@ -88,9 +106,9 @@ def inspect(cluster: Cluster, last_digest: str) -> Comparison:
 
 
 def is_installed(live: Iterable[Document]) -> bool:
-    """Return whether the bundle's Service exists, and not alone, as it does after a restore."""
-    names = {name_of(document) for document in live if document["kind"] != "Namespace"}
-    return f"Service/{NAME}" in names and len(names) > 1
+    """Return whether the bundle's Service and ServiceAccount exist. An overlay may have replaced its DaemonSet."""
+    kinds = {document["kind"] for document in live}
+    return {"Service", "ServiceAccount"} <= kinds
 
 
 def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: str) -> Comparison:
@@ -114,7 +132,10 @@ def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: s
         elif applied[name] != wanted:
             applied_otherwise.append(wanted)
     is_a_bundle = digest(applied.values()) in {*RELEASED, last_digest}
-    if patched or (applied_otherwise and not is_a_bundle):
+    has_only_settings = all(document["kind"] in SETTINGS_KINDS for document in live)
+    if has_only_settings:
+        state = State.MISSING
+    elif patched or (applied_otherwise and not is_a_bundle):
         state = State.CUSTOMIZED
     elif applied_otherwise:
         state = State.OUTDATED
@@ -122,7 +143,7 @@ def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: s
         state = State.MISSING
     else:
         state = State.CURRENT
-    return Comparison(state, [*missing, *applied_otherwise, *patched], digest(bundle))
+    return Comparison(state, missing, [*applied_otherwise, *patched], digest(bundle))
 
 
 def name_of(document: Document) -> str:

@@ -7,7 +7,7 @@ import json
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 import pytest
 import yaml
@@ -23,7 +23,7 @@ from tests.support.marks import long
 from tests.support.ports import free_port
 from tests.support.programs import skip_if_missing
 from tools.deploy import ingress
-from tools.deploy.cluster import Cluster, Document
+from tools.deploy.cluster import Cluster
 from tools.deploy.shell import DeployError
 
 HELM = "helm upgrade --install metallb charts/metallb-py -n metallb-system --create-namespace"
@@ -112,40 +112,73 @@ def test_a_release_without_a_record_keeps_what_helm_has_set(clone: Clone) -> Non
     clone.shell("helm uninstall metallb -n metallb-system")
 
 
-def restore_only_the_service(clone: Clone, cluster: Cluster, bundle: Sequence[Document]) -> None:
-    """Leave of the bundle what the manual's restore brings back. A customized Service must not pass for an installation."""
-    clone.shell(f"kubectl get service {ingress.NAME} -n {ingress.NAMESPACE} -o yaml > services.yaml")
-    clone.shell(f"kubectl delete -n {ingress.NAMESPACE} {' '.join(map(ingress.name_of, bundle))}")
-    clone.shell("sed 's/targetPort: https/targetPort: http/' services.yaml | kubectl create -f -")
-    with pytest.raises(DeployError, match="not installed"):
-        ingress.inspect(cluster, "")
-    clone.shell("kubectl delete -f services.yaml && kubectl create -f services.yaml")
-
-
-def test_only_an_untouched_or_restored_ingress_bundle_is_upgraded(clone: Clone, monkeypatch, tmp_path) -> None:
+@pytest.fixture
+def with_ingress(clone: Clone, monkeypatch, tmp_path) -> Iterator[Cluster]:
+    """A cluster with the bundle, of which the working directory has a copy."""
     for name, value in clone.environment.items():
         monkeypatch.setenv(name, value)
     cluster = Cluster(clone.shell("kubectl config current-context").strip())
     clone.shell(f"mkdir -p {tmp_path}/build/deploy; cp -rL manifests {tmp_path}")
     monkeypatch.chdir(tmp_path)
-    patch = f"kubectl patch -n {ingress.NAMESPACE}"
+    clone.shell(f"kubectl get namespace {ingress.NAMESPACE} || kubectl create namespace {ingress.NAMESPACE}")
+    ingress.apply(cluster, ingress.inspect(cluster, "").to_apply)
+    yield cluster
+    delete_ingress(clone)
 
-    clone.shell(f"kubectl create namespace {ingress.NAMESPACE}")
-    bundle = ingress.inspect(cluster, "").differing
-    ingress.apply(cluster, bundle)
+
+def delete_ingress(clone: Clone) -> None:
+    """Leave the namespace, whose deletion no controller would finish."""
+    bundle = yaml.safe_load_all(clone.shell(f"kubectl kustomize {ingress.BUNDLE}"))
+    names = [ingress.name_of(document) for document in bundle if document["kind"] != "Namespace"]
+    clone.shell(f"kubectl delete --ignore-not-found --wait=false -n {ingress.NAMESPACE} {' '.join(names)}")
+
+
+def restore_only(clone: Clone, kinds: str, edit: str = "") -> None:
+    """Leave of the bundle what a backup of some kinds brings back. `edit` is a script for sed."""
+    clone.shell(f"kubectl get {kinds} -n {ingress.NAMESPACE} -o yaml > backup.yaml")
+    delete_ingress(clone)
+    clone.shell(f"sed '{edit}' backup.yaml | kubectl create -f -")
+
+
+def test_ingress_is_installed_around_a_customized_service_and_config_map(clone: Clone, with_ingress: Cluster) -> None:
+    kubectl = f"kubectl -n {ingress.NAMESPACE}"
+    restore_only(clone, "services", "s/targetPort: https/targetPort: http/")
+    clone.shell(f"{kubectl} create configmap {ingress.NAME} --from-literal=use-http2=false")
+    read_own_objects = f"{kubectl} get service,configmap {ingress.NAME} -o yaml"
+    before = clone.shell(read_own_objects)
+
+    restored = ingress.inspect(with_ingress, "")
+    assert f"stay as they are: ConfigMap/{ingress.NAME}, Service/{ingress.NAME}" in restored.summary
+    ingress.apply(with_ingress, restored.to_apply)
+    assert not ingress.inspect(with_ingress, "").missing
+    assert clone.shell(read_own_objects) == before
+
+    clone.shell("kubectl delete ingressclass nginx")
+    assert "IngressClass/nginx (missing)" in ingress.inspect(with_ingress, "").summary
+
+
+def test_a_customized_daemon_set_without_its_service_account_is_no_installation(clone: Clone, with_ingress: Cluster) -> None:
+    restore_only(clone, "services,daemonsets", "s/grace-period=5/grace-period=6/")
+    with pytest.raises(DeployError, match="not installed"):
+        ingress.inspect(with_ingress, "")
+
+
+def test_only_an_untouched_or_restored_ingress_bundle_is_upgraded(clone: Clone, with_ingress: Cluster, tmp_path) -> None:
+    cluster = with_ingress
+    patch = f"kubectl patch -n {ingress.NAMESPACE}"
     assert ingress.inspect(cluster, "").state is ingress.State.CURRENT
 
-    restore_only_the_service(clone, cluster, bundle)
+    restore_only(clone, "services")
     restored = ingress.inspect(cluster, "")
     assert restored.state is ingress.State.MISSING
-    ingress.apply(cluster, restored.differing)
+    ingress.apply(cluster, restored.to_apply)
 
     clone.shell(f"""{patch} service/{ingress.NAME} -p '{{"spec": {{"ports": [{{"name": "git", "port": 2222}}]}}}}'""")
     file = tmp_path / ingress.BUNDLE / "20-controller.yaml"
     file.write_text(file.read_text().replace("grace-period=5", "grace-period=6"))
     newer = ingress.inspect(cluster, "")
     assert newer.state is ingress.State.OUTDATED, "add the bundle's digest to ingress.RELEASED"
-    ingress.apply(cluster, newer.differing)
+    ingress.apply(cluster, newer.to_apply)
     assert ingress.inspect(cluster, "").state is ingress.State.CURRENT
 
     flag = [{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--enable-ssl-passthrough"}]
