@@ -139,16 +139,18 @@ class DataPath:
 
     # Replies
 
-    def settle(self, group: ProbeGroup, world: World, replies: Replies, node_of: Mapping[bytes, NodeName]) -> list[Notify]:
+    def settle(
+        self, group: ProbeGroup, world: World, replies: Replies, node_of: Mapping[bytes, NodeName], *, is_lossy: bool = False
+    ) -> list[Notify]:
         """Update the node's state from the replies to the last round of probes, and return the messages for other speakers.
 
-        `node_of` has the node of each known MAC address.
+        `node_of` has the node of each known MAC address. `is_lossy` says that packets to other nodes get lost.
         """
         probed = self._sent[-1]
         previous_state = self.state
         passed, controls = self._attribute(group, world, replies, node_of)
         self._sent.append([])
-        self._reachability.settle(group, replies, forwards=bool(passed))
+        self._reachability.settle(group, replies, forwards=bool(passed), is_lossy=is_lossy)
         canary_replies = [syn for syn in passed if syn.service == self._canary]
         if canary_replies and self._cross_check_rounds:
             self._answers = [*self._answers[-EVIDENCE:], len(canary_replies)]

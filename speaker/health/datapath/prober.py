@@ -20,6 +20,7 @@ from speaker.decide.health import Check, NodeHealth
 from speaker.decide.world import World
 from speaker.health.datapath.path import DataPath, DataPathState
 from speaker.health.datapath.probes import Effect, Replies
+from speaker.health.datapath.reply_loss import ReplyLoss
 from speaker.health.datapath.targets import ProbeGroup, serves
 from speaker.health.datapath.traces import TraceSender
 from speaker.health.messages import ProbeFailed, ProbePassed, ProbeRequest
@@ -44,6 +45,7 @@ class DataPathProber:
         self._macs: dict[IPAddress, bytes] = {}
         self._groups: Mapping[str, ProbeGroup] = {}
         self._traces = TraceSender()
+        self._loss = ReplyLoss()
         self._is_regular_round = False
         self.pace = ProbePace.RESTING
 
@@ -62,6 +64,7 @@ class DataPathProber:
         has_new_mac = not replies.macs.keys() <= self._macs.keys()
         self._is_regular_round = has_new_mac or not self._is_regular_round  # Probe a new node at once.
         self._macs |= replies.macs
+        self._loss.settle(replies)
         if groups is not self._groups:
             self._forget_outdated_macs(groups.values())
             self._groups = groups
@@ -79,7 +82,8 @@ class DataPathProber:
             path.is_observer = (scope, node) in observed or path.state is DataPathState.FAILING
             is_needed = path.is_observer or path.is_helping
             if group is not None and node in group.peers and is_needed:
-                effects += path.settle(group, world, replies, node_of)
+                is_lossy = self._loss.affects_others(group, node)
+                effects += path.settle(group, world, replies, node_of, is_lossy=is_lossy)
                 is_awaited = node in group.starting and not path.passes
                 is_regular_turn = path.is_observer and self._is_regular_round
                 if is_awaited or path.is_urgent or is_regular_turn:
@@ -95,6 +99,7 @@ class DataPathProber:
                 del self._paths[scope, node]
         if self._is_regular_round:
             effects += self._traces.traces(world, groups.values(), self._macs)
+        self._loss.sent(effects)
         return effects
 
     def _forget_outdated_macs(self, groups: Collection[ProbeGroup]) -> None:

@@ -28,7 +28,7 @@ SILENT_ROUNDS: Final = 3
 SILENT_ROUNDS_UNPROVEN: Final = 15
 """The same limit for a node that has not answered yet, or not since all nodes were silent.
 
-It is higher because the ports of a rebooted switch return one by one.
+It is higher because the ports of a rebooted switch return one by one. It also applies on a lossy link (reply_loss.py).
 """
 _REQUESTS_PER_ROUND: Final = 5
 """Switches limit the rate of ARP. The silent node gets all that no witness needs, so that loss does not look like silence."""
@@ -45,6 +45,7 @@ class Reachability:
         """Whether the node answered in the last round. After a round without a probe, this and `silent` can both be false."""
         self._known_to_work = False
         """Whether the lower limit, SILENT_ROUNDS, applies. An answer sets it; a long silence of all nodes clears it."""
+        self._is_lossy = False
         self._witnessed_rounds = 0
         self._unwitnessed_rounds = 0
         self._probed_ips: list[IPAddress] = []
@@ -53,7 +54,8 @@ class Reachability:
     @property
     def rounds_left(self) -> int:
         """How many more rounds the node may stay silent, while a third node answers, before it counts as Unreachable."""
-        limit = SILENT_ROUNDS if self._known_to_work else SILENT_ROUNDS_UNPROVEN
+        is_conclusive = self._known_to_work and not self._is_lossy
+        limit = SILENT_ROUNDS if is_conclusive else SILENT_ROUNDS_UNPROVEN
         return limit - self._witnessed_rounds
 
     @property
@@ -89,11 +91,13 @@ class Reachability:
         faulty = sorted(group.faulty - {self._node})
         return faulty[:2]
 
-    def settle(self, group: ProbeGroup, replies: Replies, *, forwards: bool) -> None:
+    def settle(self, group: ProbeGroup, replies: Replies, *, forwards: bool, is_lossy: bool = False) -> None:
         """Update the count of rounds in which the node was silent, from the last round's ARP or NDP replies.
 
         `forwards` says that the node has forwarded a test connection, which counts as an answer.
+        `is_lossy` says that packets to other nodes get lost.
         """
+        self._is_lossy = is_lossy
         probed_ips = self._probed_ips
         self._probed_ips = []
         was_probed = bool(probed_ips)

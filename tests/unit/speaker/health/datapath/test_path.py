@@ -87,6 +87,8 @@ class Network:
                                 answered = self.late[me] if via == slow else replies.answered
                                 answered[effect] = (via if back is True else back).encode()
                         case Resolve(address=address) if passes(me, node_at[address]):
+                            if address in replies.macs:
+                                replies.repeated.append(address)
                             replies.macs[address] = node_at[address].encode()
                         case Notify(node, message):
                             self.deliver(me, node, message)

@@ -14,12 +14,15 @@ from speaker.health.datapath.path import (
 )
 from speaker.health.datapath.prober import DataPathProber
 from speaker.health.datapath.probes import Notify, Replies, Resolve, Syn
+from speaker.health.datapath.reachability import SILENT_ROUNDS, SILENT_ROUNDS_UNPROVEN
+from speaker.health.datapath.reply_loss import REMEMBERED_ROUNDS
 from speaker.health.datapath.targets import groups
 from speaker.health.messages import ProbeFailed, ProbePassed, ProbeRequest
 from tests.support.builders_speaker import a_service, a_world
 from tests.unit.speaker.health.builders import LINK, SUBNET, address_of, with_health
 
 NOT_FORWARDING = Fault(Check.NOT_FORWARDING, SUBNET)
+UNREACHABLE = Fault(Check.UNREACHABLE, SUBNET)
 WEB = replace(a_service(), probe_port=80)
 DNS = replace(a_service("dns", "192.0.2.53"), probe_port=53)
 NODE_AT = {address_of(node).ip: node for node in "abc"}
@@ -41,12 +44,19 @@ class NodeA:
         self.world = with_health(a_world(names, *self.services, members=members), **health)
         self.groups = groups(self.world, {address_of("a"): LINK})
 
-    def round(self, answered=()):
-        """Answer these SYNs and all ARP requests, and begin the next round."""
-        resolved = [effect.address for effect in self.sent if isinstance(effect, Resolve)]
-        macs = {address: NODE_AT[address].encode() for address in resolved}
-        replies = Replies({syn: syn.mac for syn in answered}, macs=macs)
+    def round(self, answered=(), *, silent="", lossy=""):
+        """Answer these SYNs and the ARP requests, and begin the next round. A `lossy` node answers only one request."""
+        replies = Replies({syn: syn.mac for syn in answered})
+        for address in self.resolved():
+            node = NODE_AT[address]
+            if address in replies.macs and node != lossy:
+                replies.repeated.append(address)
+            elif node != silent:
+                replies.macs[address] = node.encode()
         self.sent = self.prober.round(self.world, self.groups, replies, {})
+
+    def resolved(self):
+        return [effect.address for effect in self.sent if isinstance(effect, Resolve)]
 
     def syns(self, via="bc"):
         return [effect for effect in self.sent if isinstance(effect, Syn) and effect.via in via]
@@ -143,5 +153,41 @@ def test_a_mac_address_is_forgotten_only_when_its_node_publishes_another(publish
     resolved = []
     for _ in range(2):
         node.round(node.syns())
-        resolved += [effect.address for effect in node.sent if isinstance(effect, Resolve)]
+        resolved += node.resolved()
     assert (address.ip in resolved) == is_resolved_again
+
+
+def silence(node, name):
+    """Let a node answer nothing, until it gets several ARP requests at once."""
+    other = "b" if name == "c" else "c"
+    for _ in range(10):
+        node.prober.receive(other, ProbeRequest(UNREACHABLE, name))
+        node.round(node.syns(other), silent=name)
+        if node.resolved().count(address_of(name).ip) > 2:
+            return
+    pytest.fail(f"{name} is not suspected")
+
+
+@pytest.mark.parametrize(
+    ("suspect", "lossy", "rounds_between", "limit"),
+    [
+        ("c", "c", 4, SILENT_ROUNDS_UNPROVEN),
+        ("c", "c", REMEMBERED_ROUNDS, SILENT_ROUNDS),
+        ("c", "", 4, SILENT_ROUNDS),
+        ("b", "b", 4, SILENT_ROUNDS),
+    ],
+    ids=["loss to another node", "long ago", "an outage of another node", "its own loss"],
+)
+def test_a_silent_node_gets_more_time_only_while_packets_to_others_are_lost(suspect, lossy, rounds_between, limit):
+    node = NodeA()
+    silence(node, suspect)
+    node.round(node.syns(), lossy=lossy)
+    for _ in range(rounds_between):
+        node.round(node.syns())
+
+    silence(node, "b")
+    verdict = Notify("b", ProbeFailed(UNREACHABLE, confirmed=True, until_passed=True))
+    for _ in range(limit):
+        assert verdict not in node.sent
+        node.round(node.syns("c"), silent="b")
+    assert verdict in node.sent
