@@ -79,7 +79,15 @@ class Speaker:
             followers=(self.membership, steering_follower, self.layer2, self.layer2.return_paths),
         )
         bgp_readiness = BgpReadiness(context, self.api.observer, self.bgp.announcer, self.membership.health.sessions)
-        self.telemetry = TelemetrySubsystem(context, self.layer2, self.bgp, bgp_readiness, self.reconciler, self.report)
+        self.telemetry = TelemetrySubsystem(
+            context,
+            self.layer2,
+            self.bgp,
+            bgp_readiness,
+            self.reconciler,
+            self.report,
+            rules_pending=self.steering.rules_pending,
+        )
 
     async def serve(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set, and then shut down."""

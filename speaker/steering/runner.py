@@ -185,6 +185,16 @@ class Steering:
             return False
         return not (kernel.forwarding_problem or kernel.loader.problem)
 
+    def rules_pending(self) -> str:
+        """Return why a rollout must not stop the next speaker yet; empty if it may.
+
+        A packet is sure to reach only one of the nodes that have outdated rules.
+        """
+        forwarder = self._forwarder
+        is_loading = forwarder.phase in {ForwardingPhase.PLANNING, ForwardingPhase.TAKING_OVER, ForwardingPhase.LOADING}
+        needs_rules = bool(forwarder.inherited.in_rules or forwarder.placement.rings)
+        return "loading the rules of traffic steering" if is_loading and needs_rules else ""
+
     def _on_event(self, event: MemberEvent) -> None:
         if isinstance(event, MessageReceived) and (message := messages.decode(event.payload)):
             asyncio.get_running_loop().call_soon(self._received, message)  # An exception would stop memberlist.

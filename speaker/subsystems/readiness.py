@@ -6,22 +6,29 @@ from collections.abc import Callable
 from typing import Final
 
 BGP_WAIT_S: Final = 30.0
-"""How long readiness waits for any BGP session. A peer that never worked must not block a rollout."""
+"""How long readiness waits for any BGP session, and for steering rules. What never worked must not block a rollout."""
 
 
 class Readiness:
     """The speaker's readiness check.
 
-    It waits for the first decisions, for a limited time for BGP, and without a limit for sessions that the restart has
-    lost.
-    The callbacks `plan`, `bgp` and `lost` return what they still wait for, or an empty string.
+    It waits for the first decisions, for a limited time for BGP and the rules of traffic steering, and without a limit for
+    sessions that the restart has lost.
+    The callbacks `plan`, `bgp`, `rules` and `lost` return what they still wait for, or an empty string.
     """
 
     def __init__(
-        self, plan: Callable[[], str], bgp: Callable[[], str], lost: Callable[[], str], clock: Callable[[], float]
+        self,
+        plan: Callable[[], str],
+        bgp: Callable[[], str],
+        lost: Callable[[], str],
+        clock: Callable[[], float],
+        *,
+        rules: Callable[[], str] = lambda: "",
     ) -> None:
         self._plan_pending = plan
         self._bgp_pending = bgp
+        self._rules_pending = rules
         self._lost_sessions = lost
         self._clock = clock
         self._planned_at: float | None = None
@@ -43,7 +50,7 @@ class Readiness:
 
         waited_s = self._clock() - self._planned_at
         if waited_s < BGP_WAIT_S:
-            pending = self._bgp_pending()
+            pending = self._bgp_pending() or self._rules_pending()
             if pending:
                 return pending
 

@@ -74,6 +74,10 @@ class SteeringSubsystem:
         """Return the background tasks of traffic steering, by name."""
         return self._tasks
 
+    def rules_pending(self) -> str:
+        """Return why the speaker's readiness waits for traffic steering; empty if it does not."""
+        return "" if self.steering is None else self.steering.rules_pending()
+
     async def finish_loading(self) -> None:
         """Wait for the rules that return new flows to the IPs' next owners."""
         if self.steering is not None:

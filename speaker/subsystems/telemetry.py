@@ -32,6 +32,8 @@ class TelemetrySubsystem:
         bgp_readiness: BgpReadiness,
         reconciler: Reconciler,
         status: Callable[[], SpeakerStatus],
+        *,
+        rules_pending: Callable[[], str] = lambda: "",
     ) -> None:
         settings = context.settings
         registry = context.registry
@@ -49,7 +51,9 @@ class TelemetrySubsystem:
             tls=settings.tls,
         )
         self._bgp_readiness = bgp_readiness
-        readiness = Readiness(reconciler.plan_pending, bgp_readiness.pending, bgp_readiness.lost, time.monotonic)
+        readiness = Readiness(
+            reconciler.plan_pending, bgp_readiness.pending, bgp_readiness.lost, time.monotonic, rules=rules_pending
+        )
         access_reviewer = AccessReviewer(context.client, clock=asyncio.get_running_loop().time)
 
         async def whole_status() -> SpeakerStatus:

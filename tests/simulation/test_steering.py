@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from speaker.decide.promises import PREEMPT_DELAY_S
+from speaker.subsystems.readiness import BGP_WAIT_S
 from tests.support.losses.allowed_losses import IDLE_MAX_S
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX
@@ -117,6 +118,37 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_an
             assert dumps(controls) == dumps_before + 1 + len(rollout)
 
     simulate(script, seed, direct=direct)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_rollout_waits_for_each_speakers_rules_and_breaks_nothing(seed):
+    async def script(controls, _owners, connections):
+        slow_down_conntrack(controls, 3)
+        for node in controls.nodes:
+            await controls.delete_speaker(node)
+            await asyncio.sleep(3)
+            await controls.start_speaker(node)
+            await controls.wait_for_pods()
+            assert forwarder_on(node).phase.is_ready
+            connections.connect()
+        await asyncio.sleep(5)
+        assert not connections.reset
+
+    simulate(script, seed, direct=True)
+
+
+@pytest.mark.parametrize(("direct", "wait_s"), [(True, BGP_WAIT_S), (False, 0)])
+def test_a_hung_conntrack_delays_readiness_for_a_limited_time_and_only_if_rules_are_needed(direct, wait_s):
+    async def script(controls, _owners, _connections):
+        node = controls.node("n1")
+        await controls.delete_speaker(node)
+        node.quirks.conntrack_dump_s = 1000
+        await controls.start_speaker(node)
+        started_at = controls.world.now
+        await controls.wait_for_pods()
+        assert wait_s <= controls.world.now - started_at < wait_s + 3
+
+    simulate(script, direct=direct)
 
 
 @pytest.mark.parametrize("direct", [False, True])
