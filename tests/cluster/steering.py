@@ -60,7 +60,8 @@ def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
 
     node = wait_for(found, f"an owner of {ip}", retry=CommandError)
     # A request that came before kube-proxy's rules left an entry without NAT, which fails the next connection from that port.
-    cluster.run(node, "conntrack", "--delete", "--proto=tcp", "--state=SYN_SENT", f"--reply-src={ip}", check=False)
+    for name in cluster.nodes:  # With direct server return, it may have reached any node.
+        cluster.run(name, "conntrack", "--delete", "--proto=tcp", "--state=SYN_SENT", f"--reply-src={ip}", check=False)
     return node
 
 
