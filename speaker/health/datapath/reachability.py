@@ -10,7 +10,7 @@ round. After enough such rounds, path.py reports the node as Unreachable.
     the node answers               all counts start again
     it is silent the first time    from the next round on, witnesses are asked too
     only a witness answers         a witnessed round, which counts against the node
-    nobody answers                 an unwitnessed round; the witnessed count starts again
+    nobody answers                 an unwitnessed round; the witnessed count starts again, unless the link is lossy
 
 A subnet with only two nodes has no witness, and a rule of its own: see the last method.
 """
@@ -25,10 +25,12 @@ from speaker.health.datapath.targets import ProbeGroup
 
 SILENT_ROUNDS: Final = 3
 """How many witnessed rounds of silence make a node Unreachable, if it was known to work."""
+SILENT_ROUNDS_LOSSY: Final = 5
+"""The same limit while packets to other nodes get lost; see reply_loss.py."""
 SILENT_ROUNDS_UNPROVEN: Final = 15
 """The same limit for a node that has not answered yet, or not since all nodes were silent.
 
-It is higher because the ports of a rebooted switch return one by one. It also applies on a lossy link (reply_loss.py).
+It is higher because the ports of a rebooted switch return one by one.
 """
 _REQUESTS_PER_ROUND: Final = 5
 """Switches limit the rate of ARP. The silent node gets all that no witness needs, so that loss does not look like silence."""
@@ -54,8 +56,12 @@ class Reachability:
     @property
     def rounds_left(self) -> int:
         """How many more rounds the node may stay silent, while a third node answers, before it counts as Unreachable."""
-        is_conclusive = self._known_to_work and not self._is_lossy
-        limit = SILENT_ROUNDS if is_conclusive else SILENT_ROUNDS_UNPROVEN
+        if not self._known_to_work:
+            limit = SILENT_ROUNDS_UNPROVEN
+        elif self._is_lossy:
+            limit = SILENT_ROUNDS_LOSSY
+        else:
+            limit = SILENT_ROUNDS
         return limit - self._witnessed_rounds
 
     @property
@@ -133,10 +139,12 @@ class Reachability:
             self._witnessed_rounds += 1
             self._unwitnessed_rounds = 0
             return
-        self._witnessed_rounds = 0
         self._unwitnessed_rounds += 1
         if self._unwitnessed_rounds > SILENT_ROUNDS:
             self._known_to_work = False  # All nodes are silent, so the switch may be rebooting.
+            self._witnessed_rounds = 0
+        elif not self._is_lossy:  # Otherwise the witness's reply may only have been lost.
+            self._witnessed_rounds = 0
 
     def _count_silent_round_of_only_peer(self, *, receives_frames: bool) -> None:
         """Count an unanswered round in a subnet with only two nodes.

@@ -14,7 +14,7 @@ from speaker.health.datapath.path import (
 )
 from speaker.health.datapath.prober import DataPathProber
 from speaker.health.datapath.probes import Notify, Replies, Resolve, Syn
-from speaker.health.datapath.reachability import SILENT_ROUNDS, SILENT_ROUNDS_UNPROVEN
+from speaker.health.datapath.reachability import SILENT_ROUNDS, SILENT_ROUNDS_LOSSY
 from speaker.health.datapath.reply_loss import REMEMBERED_ROUNDS
 from speaker.health.datapath.targets import groups
 from speaker.health.messages import ProbeFailed, ProbePassed, ProbeRequest
@@ -23,6 +23,7 @@ from tests.unit.speaker.health.builders import LINK, SUBNET, address_of, with_he
 
 NOT_FORWARDING = Fault(Check.NOT_FORWARDING, SUBNET)
 UNREACHABLE = Fault(Check.UNREACHABLE, SUBNET)
+B_IS_UNREACHABLE = Notify("b", ProbeFailed(UNREACHABLE, confirmed=True, until_passed=True))
 WEB = replace(a_service(), probe_port=80)
 DNS = replace(a_service("dns", "192.0.2.53"), probe_port=53)
 NODE_AT = {address_of(node).ip: node for node in "abc"}
@@ -51,7 +52,7 @@ class NodeA:
             node = NODE_AT[address]
             if address in replies.macs and node != lossy:
                 replies.repeated.append(address)
-            elif node != silent:
+            elif node not in silent:
                 replies.macs[address] = node.encode()
         self.sent = self.prober.round(self.world, self.groups, replies, {})
 
@@ -171,7 +172,7 @@ def silence(node, name):
 @pytest.mark.parametrize(
     ("suspect", "lossy", "rounds_between", "limit"),
     [
-        ("c", "c", 4, SILENT_ROUNDS_UNPROVEN),
+        ("c", "c", 4, SILENT_ROUNDS_LOSSY),
         ("c", "c", REMEMBERED_ROUNDS, SILENT_ROUNDS),
         ("c", "", 4, SILENT_ROUNDS),
         ("b", "b", 4, SILENT_ROUNDS),
@@ -186,8 +187,19 @@ def test_a_silent_node_gets_more_time_only_while_packets_to_others_are_lost(susp
         node.round(node.syns())
 
     silence(node, "b")
-    verdict = Notify("b", ProbeFailed(UNREACHABLE, confirmed=True, until_passed=True))
     for _ in range(limit):
-        assert verdict not in node.sent
+        assert B_IS_UNREACHABLE not in node.sent
         node.round(node.syns("c"), silent="b")
-    assert verdict in node.sent
+    assert B_IS_UNREACHABLE in node.sent
+
+
+@pytest.mark.parametrize(("lossy", "is_found"), [("c", True), ("", False)])
+def test_a_witness_that_misses_a_round_restarts_the_count_unless_the_link_is_lossy(lossy, is_found):
+    node = NodeA()
+    silence(node, "c")
+    node.round(node.syns(), lossy=lossy)
+    silence(node, "b")
+    for _ in range(SILENT_ROUNDS_LOSSY):
+        node.round(silent="bc")
+        node.round(node.syns("c"), silent="b")
+    assert (B_IS_UNREACHABLE in node.sent) == is_found
