@@ -16,6 +16,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, Literal, TypeVar
 
+from msgspec import UNSET, UnsetType
+
 from config.text import join_limited
 from lbctl.facts.statuses import AnyStatus, Decoded, decode, name_of
 from metallb_py.bootstrap.flags import is_on
@@ -428,14 +430,14 @@ class Facts:
         """Return the /status of a node's speaker. If that has not responded, all sections are unknown."""
         return self.speakers.get(node) or SpeakerStatus(node=node)
 
-    def sections(self, select: Callable[[SpeakerStatus], Section | None]) -> dict[str, Section]:
-        """Return one section of /status for each node where it is known, sorted by node."""
+    def sections(self, select: Callable[[SpeakerStatus], Section | UnsetType | None]) -> dict[str, Section]:
+        """Return one section of /status for each node where it is known and turned on, sorted by node."""
         selected = {node: select(status) for node, status in sorted(self.speakers.items())}
-        return {node: section for node, section in selected.items() if section is not None}
+        return {node: section for node, section in selected.items() if section is not None and section is not UNSET}
 
     def unreported(self, what: str, select: Callable[[SpeakerStatus], object]) -> list[str]:
         """Return a message if some speakers have responded without a section, which `what` describes."""
-        nodes = sorted(self.speakers.keys() - self.sections(select).keys())
+        nodes = sorted(node for node, status in self.speakers.items() if select(status) is None)
         return [f"{what}: no report from {join_limited(nodes, 5)}"] if nodes else []
 
     def elections(self, key: str) -> dict[str, ElectionStatus]:

@@ -62,7 +62,7 @@ def _enabled(facts: Facts) -> set[str]:
 
 
 def _reports(facts: Facts) -> Mapping[str, SelfCheck]:
-    return facts.sections(lambda status: status.fast_failover or None)
+    return facts.sections(lambda status: status.fast_failover)
 
 
 def _obstacles(reports: Mapping[str, SelfCheck]) -> Iterator[Finding]:

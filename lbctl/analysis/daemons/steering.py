@@ -19,7 +19,7 @@ SHARES_SHOWN = 20
 
 
 def _reports(facts: Facts) -> Mapping[str, SteeringStatus]:
-    return facts.sections(lambda status: status.steering or None)
+    return facts.sections(lambda status: status.steering)
 
 
 def _direct_returns(facts: Facts) -> Mapping[str, DirectReturnStatus]:

@@ -75,7 +75,7 @@ def _not_working(feature: str, code: str) -> Weakness:
 
 
 def _avoidance_problem(facts: Facts) -> Weakness | None:
-    reports = facts.sections(lambda status: status.steering or None)
+    reports = facts.sections(lambda status: status.steering)
     fails = any(report.problem and report.avoidance_problem != "" for report in reports.values())
     if fails or steering.turned_off(facts) or non_members(reports, facts):
         return _not_working("traffic steering", "LB076")
@@ -83,7 +83,7 @@ def _avoidance_problem(facts: Facts) -> Weakness | None:
 
 
 def _cluster_ip_problem(facts: Facts) -> Weakness | None:
-    for node, report in facts.sections(lambda status: status.steering or None).items():
+    for node, report in facts.sections(lambda status: status.steering).items():
         if report.cluster_ip_problem is None:
             return Weakness(f"the speaker on {node} is too old to redirect cluster IPs", "Upgrade metallb-py.")
         if report.cluster_ip_problem:

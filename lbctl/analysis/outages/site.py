@@ -14,6 +14,7 @@ from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
+from metallb_py.status.steering import SteeringStatus
 from speaker.decide.failover_scope import Scope
 from speaker.lost_pods import DNS_PORT
 from speaker.steering.avoidance.endpoints import endpoints_in
@@ -74,7 +75,7 @@ def _forwarded_ips(facts: Facts) -> Mapping[str, set[IPAddress]]:
     """Return the IPs whose packets other nodes forward to each node: after a move, or for direct server return."""
     tables: list[Mapping[str, Iterable[str]]] = []
     for status in facts.speakers.values():
-        if status.steering:
+        if isinstance(status.steering, SteeringStatus):
             tables.append(status.steering.forwarded)
         if status.direct_server_return:
             tables.append(status.direct_server_return.shares)
