@@ -59,10 +59,13 @@ def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
         return cluster.curl(ip) and (node := cluster.announcer(ip)) != other_than and node
 
     node = wait_for(found, f"an owner of {ip}", retry=CommandError)
-    # A request that came before kube-proxy's rules left an entry without NAT, which fails the next connection from that port.
-    for name in cluster.nodes:  # With direct server return, it may have reached any node.
-        cluster.run(name, "conntrack", "--delete", "--proto=tcp", "--state=SYN_SENT", f"--reply-src={ip}", check=False)
+    delete_untranslated_flows(cluster, node, ip)
     return node
+
+
+def delete_untranslated_flows(cluster: Cluster, node: str, ip: str) -> None:
+    """A request that came before kube-proxy's rules left an entry without NAT, which fails the next connection from that port."""
+    cluster.run(node, "conntrack", "--delete", "--proto=tcp", "--state=SYN_SENT", f"--reply-src={ip}", check=False)
 
 
 def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:

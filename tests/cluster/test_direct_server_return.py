@@ -21,6 +21,7 @@ from tests.cluster.steering import (
     HeldConnections,
     add_ipv6_pool,
     connections,
+    delete_untranslated_flows,
     event,
     expose,
     handles,
@@ -78,6 +79,8 @@ def test_a_killed_speaker_a_rollout_maintenance_and_a_pause_break_nothing(cluste
     ip, everyone = expose(cluster, "shared", ANNOTATED, externalTrafficPolicy="Local"), set(cluster.nodes)
     wait_until_served_by(cluster, ip, everyone)
     first = owner(cluster, ip)
+    for node in everyone - {first}:
+        delete_untranslated_flows(cluster, node, ip)
 
     def in_use() -> bool:
         assert not held.broken()
