@@ -37,3 +37,4 @@ async def a_speaker(cluster: Cluster, *flags: str) -> AsyncIterator[Speaker]:
             await speaker.leave()
             for task in tasks:
                 task.cancel()
+    await speaker.layer2.return_paths.stop(replaced=False)  # It closes a socket.
