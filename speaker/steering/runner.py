@@ -191,7 +191,7 @@ class Steering:
         A packet is sure to reach only one of the nodes that have outdated rules.
         """
         forwarder = self._forwarder
-        is_loading = forwarder.phase in {ForwardingPhase.PLANNING, ForwardingPhase.TAKING_OVER, ForwardingPhase.LOADING}
+        is_loading = forwarder.phase.can_forward and not forwarder.phase.is_ready
         needs_rules = bool(forwarder.inherited.in_rules or forwarder.placement.rings)
         return "loading the rules of traffic steering" if is_loading and needs_rules else ""
 

@@ -14,7 +14,6 @@ from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
-from metallb_py.status.steering import SteeringStatus
 from speaker.decide.failover_scope import Scope
 from speaker.lost_pods import DNS_PORT
 from speaker.steering.avoidance.endpoints import endpoints_in
@@ -73,12 +72,10 @@ class Site:
 
 def _forwarded_ips(facts: Facts) -> Mapping[str, set[IPAddress]]:
     """Return the IPs whose packets other nodes forward to each node: after a move, or for direct server return."""
-    tables: list[Mapping[str, Iterable[str]]] = []
-    for status in facts.speakers.values():
-        if isinstance(status.steering, SteeringStatus):
-            tables.append(status.steering.forwarded)
-        if status.direct_server_return:
-            tables.append(status.direct_server_return.shares)
+    steering = facts.sections(lambda status: status.steering)
+    direct_return = facts.sections(lambda status: status.direct_server_return)
+    tables: list[Mapping[str, Iterable[str]]] = [report.forwarded for report in steering.values()]
+    tables += [report.shares for report in direct_return.values()]
     by_node = defaultdict(set)
     for table in tables:
         for text, nodes in table.items():
