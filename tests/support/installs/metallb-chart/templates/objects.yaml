@@ -30,6 +30,8 @@ spec:
         image: {{ $.Values.standInImage }}
         command: [/{{ $component }}]
         securityContext: {runAsUser: 0}
+        # On a busy machine, a BestEffort speaker gets too little CPU to answer ARP while another Pod starts on its node.
+        resources: {requests: {cpu: 50m}}
         env:
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
       {{- if eq $component "controller" }}
@@ -46,7 +48,8 @@ spec:
         - {name: FRRK8S_NAMESPACE, value: {{ $.Values.frrk8s.namespace }}}
         {{- end }}
         ports: [{name: memberlist-tcp, containerPort: 7946, protocol: TCP}]
-        readinessProbe: {httpGet: {path: /readyz, port: 17472, host: 127.0.0.1}, periodSeconds: 1}
+        # It tolerates 30 s, as MetalLB's does. A rollout deletes all old Pods that are not ready at once.
+        readinessProbe: {httpGet: {path: /readyz, port: 17472, host: 127.0.0.1}, periodSeconds: 1, failureThreshold: 30}
         volumeMounts: [{name: memberlist, mountPath: /etc/ml_secret_key}]
       hostNetwork: true
       volumes: [{name: memberlist, secret: {secretName: metallb-memberlist}}]
