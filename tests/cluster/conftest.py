@@ -2,6 +2,9 @@
 
 After a test that passed, the cluster is reset: faults, components, BIRD, the workloads in `default` and the custom resources. A
 test undoes any other change itself. After a test that failed, tests/conftest.py has it replaced.
+
+Give a CPU request to every Pod whose losses a test counts. On a busy machine, a BestEffort Pod stalls for seconds while another
+Pod starts on its node.
 """
 
 import os

@@ -142,6 +142,7 @@ def test_a_rollout_of_the_pods_fails_no_new_connection_and_breaks_only_those_of_
         "name": "web",
         "image": "localhost/web:1",
         "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
+        "resources": {"requests": {"cpu": "50m"}},
         "readinessProbe": {"httpGet": {"path": "/", "port": 80}, "periodSeconds": 1},
         "lifecycle": {"preStop": {"exec": {"command": ["sleep", "5"]}}},
     }

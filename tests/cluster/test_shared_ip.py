@@ -24,6 +24,7 @@ CONTAINER = {
     "name": "web",
     "image": WEB,
     "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
+    "resources": {"requests": {"cpu": "50m"}},
     "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 1, "timeoutSeconds": 5},
     "lifecycle": {"preStop": {"exec": {"command": ["sleep", "6"]}}},
 }

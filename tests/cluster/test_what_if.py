@@ -30,11 +30,17 @@ def application(name, *, kind="Deployment", only_on=None, **service):
     metadata = {"name": name, "labels": LABELS}
     selector = {"matchLabels": {"app": name}}
     apart = {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}
+    container = {
+        "name": "web",
+        "image": images.WEB,
+        "env": [{"name": "NODE", "value": name}],
+        "resources": {"requests": {"cpu": "50m"}},
+    }
     pod = {
         "nodeName": only_on,
         "terminationGracePeriodSeconds": 0,
         "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]}},
-        "containers": [{"name": "web", "image": images.WEB, "env": [{"name": "NODE", "value": name}]}],
+        "containers": [container],
     }
     template = {"metadata": {"labels": {"app": name}}, "spec": pod}
     workload = {"replicas": 1 if only_on else 3, "selector": selector, "template": template}
