@@ -21,6 +21,7 @@ from lbctl.analysis.planners.prediction import compiled, planner_of
 from lbctl.analysis.services import endpoints, reachability
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Facts
+from lbctl.output.shell import shell_text
 from metallb_py.kube.objects import Service
 
 ANOTHER_NODE_ANSWERS: Final = (
@@ -39,7 +40,7 @@ def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Fi
     if not text and service is not None:
         text = _advice(finding.code, service, facts)
     text = text or finding.remedy
-    return replace(finding, advice=text.replace("-n metallb-system", f"-n {facts.lb_namespace}"))
+    return replace(finding, advice=text.replace("-n metallb-system", shell_text("-n {}", facts.lb_namespace)))
 
 
 def _advice(code: str, service: Service, facts: Facts) -> str:

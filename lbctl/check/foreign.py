@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, Final
@@ -16,6 +15,7 @@ from lbctl.migrate import kube_vip
 from lbctl.migrate.convert import converted, product
 from lbctl.migrate.writing import as_yaml
 from lbctl.options import DEFAULT_NAMESPACE
+from lbctl.output.shell import as_operand, shell_text
 
 FOREIGN: Final = "foreign"
 NO_OBJECT: Final = Finding("", "type", "is not a Kubernetes object", "add apiVersion, kind, metadata and spec")
@@ -74,7 +74,7 @@ def _of_other_product(document: Mapping[str, Any], owner: str, file: str, *, alo
 
 def _remedy(document: Mapping[str, Any], file: str, *, holds_api_server_ip: bool) -> str:
     """Advise replacing only what has a replacement."""
-    command = f"lbctl migrate convert {shlex.quote(file)}"
+    command = shell_text("lbctl migrate convert {}", as_operand(file))
     if holds_api_server_ip:
         return f"keep it for the control plane's IP, and move only its Services: {command}"
     resources = converted([document], DEFAULT_NAMESPACE).documents

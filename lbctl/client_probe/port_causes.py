@@ -15,6 +15,7 @@ from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.client_probe.model import Icmp, IcmpError, Observation, Outcome, Path
 from lbctl.client_probe.target import Port, Target
+from lbctl.output.shell import pasteable
 
 
 def find(number: int, seen: Observation, target: Target) -> list[Finding]:
@@ -148,7 +149,7 @@ def _icmp_cause(number: int, error: IcmpError, seen: Observation, target: Target
         sender = f"node {node}" if node else target.entry
         if node is None and seen.path is Path.ROUTED:  # A router that translates the IP sends its errors from it too.
             sender += ", or a router that translates the IP,"
-            test = f"Run `tcpdump -ni any host {seen.address}` on {target.entry}, and probe again."
+            test = f"Run {pasteable('tcpdump -ni any host {}', seen.address)} on {target.entry}, and probe again."
             advice = f"{test} If nothing arrives, check the routers' NAT rules. Otherwise: {advice}"
         return Finding(code, f"{sender} {report}", advice)
     if _may_be_a_node(error, seen, target):
@@ -186,7 +187,7 @@ def _no_route(text: str, target: Target) -> Finding:
 def _silence(number: int, seen: Observation, target: Target) -> Iterator[Finding]:
     text = f"port {number} stays silent, so requests or replies are lost"
     advice = (
-        f"Run `tcpdump -ni any host {seen.address}` on {target.entry}, and probe again. If no SYN arrives, check the routes, firewalls "
+        f"Run {pasteable('tcpdump -ni any host {}', seen.address)} on {target.entry}, and probe again. If no SYN arrives, check the routes, firewalls "
         "and anti-spoofing filters on the way. If a SYN-ACK leaves, check the way back to this machine."
     )
     if seen.route is not None and seen.path is Path.ROUTED:

@@ -15,6 +15,7 @@ from lbctl.analysis.findings import Finding, by_severity
 from lbctl.client_probe import port_causes
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
 from lbctl.client_probe.target import ASSUMED_PATHS, Port, Target
+from lbctl.output.shell import pasteable
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,7 +222,9 @@ def _nobody(seen: Observation, route: Route, target: Target) -> Iterator[Finding
         yield Finding("LB070", f"{text}, which is advertised only over BGP", "Route the IP through the BGP peer.")
     elif not known:
         yield Finding(
-            "LB070", text, f"Run `lbctl who {seen.address}` to see whether it is announced. If so, check that {path}."
+            "LB070",
+            text,
+            f"Run {pasteable('lbctl who {}', seen.address)} to see whether it is announced. If so, check that {path}.",
         )
 
 
@@ -235,7 +238,7 @@ def _stale_entry(seen: Observation, target: Target) -> Iterator[Finding]:
         truth = f"node {target.owner} announces it; the entry is stale, or another host answers, as with proxy {seen.protocol}"
     else:
         return
-    advice = f"Run `ip neighbour del {seen.address} dev {seen.route.interface}`."
+    advice = f"Run {pasteable('ip neighbour del {} dev {}', seen.address, seen.route.interface)}."
     if "PERMANENT" not in seen.neighbor.state:
         advice += " If this recurs after each failover, this machine misses or ignores the new node's announcements."
     text = f"this machine's neighbor cache sends {seen.address} to {mac}, but {truth}"

@@ -21,6 +21,7 @@ from lbctl.facts.model import Facts
 from lbctl.gitops import repository
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from lbctl.output.formats import format_data, format_message, format_table
+from lbctl.output.shell import shell_text
 
 MAX_NAMES: Final = 3
 """How many nodes or IPs a table cell lists."""
@@ -121,9 +122,9 @@ def wrong_type(document: documents.Document) -> str:
         message = re.sub(r"`| \| null", "", str(error))  # Such as: Expected `int | null`, got `str` - at `$.spec.ports[0].port`
         problem, _, field = message.partition(" - at $.")
         explained = re.sub(r"\[.*?\]", "", f"{kind.lower()}.{field}")  # kubectl explain takes no indexes.
-        if resource.group:
-            explained += f" --api-version={resource.api_version}"
-        return f"{document.file}:{document.line_of(field)}: {field}: {problem}; see kubectl explain {explained}"
+        flags = [f"--api-version={resource.api_version}"] if resource.group else []
+        command = shell_text("kubectl explain {}", [explained, *flags])
+        return f"{document.file}:{document.line_of(field)}: {field}: {problem}; see {command}"
     return ""
 
 

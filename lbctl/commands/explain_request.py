@@ -14,6 +14,7 @@ from lbctl.analysis.requests.results import some
 from lbctl.commands import hop_table
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM
 from lbctl.output.formats import format_message
+from lbctl.output.shell import pasteable
 from lbctl.output.terminal import colour_status
 from lbctl.routes.model import Survey
 
@@ -65,5 +66,5 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
         print(line)
     if survey.routes:
         route = survey.routes[0]
-        subject = f"'{survey.url}'" if survey.url else f"{route.kind.lower()}/{route.name} -n {route.namespace}"
-        print(format_message(f"To test a request: run `lbctl probe {subject}` on a client."))
+        subject = [survey.url] if survey.url else [f"{route.kind.lower()}/{route.name}", "-n", route.namespace]
+        print(format_message(f"To test a request: run {pasteable('lbctl probe {}', subject)} on a client."))

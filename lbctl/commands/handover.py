@@ -32,6 +32,7 @@ from lbctl.options import (
     duration_s,
 )
 from lbctl.output.formats import format_message
+from lbctl.output.shell import pasteable, shell_text
 from lbctl.output.terminal import progress
 from metallb_py.kube import objects
 from metallb_py.kube.auth import Credentials
@@ -125,7 +126,7 @@ class _Transfer:
         """Run the checks that need only one readable Service; return why the transfer must not start."""
         _warn("ports, advertisements and the rollback were not checked: no permission to get both Services")
         if self.old in readable and not ips_of(readable[self.old]):
-            return NO_ADDRESS.format(self.old)
+            return NO_ADDRESS.format(shell_text("{}", self.old))
         if self.new in readable and not self.options.force:
             target = await self._backend(readable[self.new])
             return target.outage
@@ -151,7 +152,7 @@ class _Transfer:
             busy = self.old if in_progress(source) else self.new
             return f"{busy} has another transfer in progress; retry when it has finished"
         if not self.ips:
-            return NO_ADDRESS.format(self.old)
+            return NO_ADDRESS.format(shell_text("{}", self.old))
         return await self._preflight(old, new)
 
     async def _preflight(self, old: objects.Service, new: objects.Service) -> str:
@@ -203,7 +204,7 @@ class _Transfer:
         if not self._is_requested(old) or not self._is_requested(new):
             return "it was cancelled because the annotations changed"
         if set(ips_of(old)) != set(self.ips):
-            return f"neither Service has {_join_ips(self.ips)}; see `lbctl who {self.ips[0]}`"
+            return f"neither Service has {_join_ips(self.ips)}; see {pasteable('lbctl who {}', self.ips[0])}"
         return refusal(observe.service(old))
 
     def _is_requested(self, service: objects.Service) -> bool:
@@ -265,7 +266,7 @@ def _step(old: objects.Service | None) -> str:
 
 def _annotate_command(key: ServiceKey, change: str) -> str:
     namespace, _, name = key.partition("/")
-    return f"`kubectl annotate --overwrite service {name} -n {namespace} {change}`"
+    return pasteable("kubectl annotate --overwrite service {} -n {} {}", name, namespace, change)
 
 
 def _join_ips(ips: tuple[str, ...]) -> str:

@@ -31,6 +31,7 @@ from lbctl.options import (
     duration_s,
 )
 from lbctl.output.formats import format_line
+from lbctl.output.shell import pasteable
 from lbctl.output.terminal import progress
 from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
@@ -56,7 +57,7 @@ def node_patch(verb: str, labels: Labels, annotations: Labels) -> Mapping[str, A
     if set_by_lbctl:
         return {"metadata": {"labels": {EXCLUDE_LABEL: None}, "annotations": {MAINTENANCE: None}}}
     if labelled:
-        return f"the label {EXCLUDE_LABEL} was not set by lbctl; to remove it, run: `kubectl label node NODE {EXCLUDE_LABEL}-`"
+        return f"the label {EXCLUDE_LABEL} was not set by lbctl; to remove it, run: {pasteable('kubectl label node NODE {}-', EXCLUDE_LABEL)}"
     return {}
 
 
@@ -189,7 +190,7 @@ async def _wait_until_moved(client: KubeClient, options: argparse.Namespace, ser
     given_up = services - announced.keys()
     offline = await _without_successor(client, options, given_up)
     if offline:
-        print(format_line(f"no other node announces {', '.join(offline)}; see: `lbctl explain {offline[0]}`"))
+        print(format_line(f"no other node announces {', '.join(offline)}; see: {pasteable('lbctl explain {}', offline[0])}"))
     forwarded = await _forwarded_connections(client, options.node, options.metallb_namespace)
     if forwarded:
         print(forwarded)

@@ -13,6 +13,7 @@ from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, finite_duration_s
 from lbctl.output.formats import format_data, format_message, format_table
+from lbctl.output.shell import pasteable
 from lbctl.output.terminal import colour_status, progress
 from lbctl.rollout_wait import POLL_S, RolloutWait
 from metallb_py.kube.auth import Credentials
@@ -87,7 +88,7 @@ def _print(state: Overview, *, wide: bool) -> None:
         print(format_message(f"{first.code}: {first.remedy}"))
         print(format_message("Run `lbctl doctor` for more checks, and the fix for each problem."))
     else:
-        print(f"Run `lbctl explain {first.code}` for the cause and the fix.")
+        print(f"Run {pasteable('lbctl explain {}', first.code)} for the cause and the fix.")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

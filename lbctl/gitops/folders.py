@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Any, Final
 from lbctl.documents.trees import at, walk
 from lbctl.gitops import patches
 from lbctl.gitops.files import load, real
+from lbctl.output.shell import as_operand, shell_text
 
 KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 SUFFIXES: Final = frozenset({".yaml", ".yml", ".json"})
@@ -135,9 +135,8 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
         yield file  # It may hold Helm values.
     unsupported = ", ".join(sorted(map(str, kustomization.keys() - SUPPORTED)))
     if unsupported:
-        yield replace(
-            file, left_out=f"not evaluated: {unsupported}; use kubectl kustomize {shlex.quote(str(folder))} | lbctl check -"
-        )
+        command = shell_text("kubectl kustomize {} | lbctl check -", as_operand(folder))
+        yield replace(file, left_out=f"not evaluated: {unsupported}; use {command}")
     names = [str(entry) for key in RESOURCES for entry in at(kustomization, key, list[Any]())]
     for name in names:
         resource = replace(file, path=folder / name)

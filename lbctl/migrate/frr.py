@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from lbctl.documents.trees import at, objects_at, reference
 from lbctl.migrate.installed import FRR, FRR_K8S, Component, containers
 from lbctl.migrate.steps import Section, Step, step
+from lbctl.output.shell import pasteable
 
 Document = Mapping[str, Any]
 METRICS_PAGE: Final = "docs/reference/frr-metrics.md"
@@ -43,8 +43,9 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
             yield step(Section.PREREQUISITE, speakers.ref, "", text, remedy, name="bgp-outage")
         else:
             text = "frr-k8s keeps the BGP sessions of a migrated node, and a router accepts only one per node"
-            namespace = shlex.quote(speakers.external_frr_k8s or speakers.ref.namespace)
-            remedy = f"after each node: `kubectl delete -n {namespace} frrconfiguration.frrk8s.metallb.io metallb-NODE`"
+            namespace = speakers.external_frr_k8s or speakers.ref.namespace
+            command = pasteable("kubectl delete -n {} frrconfiguration.frrk8s.metallb.io metallb-NODE", namespace)
+            remedy = f"after each node: {command}"
             yield step(Section.DURING, speakers.ref, "", text, remedy)
 
 
@@ -90,7 +91,7 @@ def leftovers(documents: Sequence[Document], speakers: Component, *, by_helm: bo
     """Yield the objects that stay behind without a purpose."""
     if speakers.bgp_mode == FRR_K8S and not _is_external(speakers, by_helm=by_helm):
         text = "frr-k8s's CRDs stay, with all FRRConfigurations and FRRNodeStates"
-        remedy = f"if nothing else needs them: `kubectl delete crd --ignore-not-found {' '.join(FRR_K8S_CRDS)}`"
+        remedy = f"if nothing else needs them: {pasteable('kubectl delete crd --ignore-not-found {}', list(FRR_K8S_CRDS))}"
         if by_helm:  # The chart infers the mode from these CRDs.
             remedy += "; to keep the frrk8s_ metrics, have frrk8s.enabled=true in your values"
         yield step(Section.AFTER, speakers.ref, "", text, remedy)

@@ -9,16 +9,16 @@ delete the old DaemonSet without its Pods, let Helm do its work, and then delete
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from lbctl.gitops.releases import Tool
+from lbctl.output.shell import shell_text
 
 INSTANCE: Final = "app.kubernetes.io/instance"
 COMPONENT: Final = "app.kubernetes.io/component"
-ON_NODE: Final = "--field-selector spec.nodeName=$NODE"
+ON_NODE: Final = shell_text("--field-selector spec.nodeName=$NODE")
 EACH_NODE: Final = "# Do the rest for one node at a time, with NODE set to its name."
 
 
@@ -42,14 +42,15 @@ class Handover:
                 yield self._disown("frr-k8s")
         yield upgrade
         yield "# Until a node's turn, frr-k8s advertises the old routes there. Do not change Services or move their Pods meanwhile."
-        peers = shlex.join(["lbctl", "peers", f"--metallb-namespace={self.namespace}", *self.connection])
+        peers = shell_text("lbctl peers {}", [f"--metallb-namespace={self.namespace}", *self.connection])
         yield "# A node's turn has come when this shows that another program has its sessions:"
         yield peers
         yield EACH_NODE
         if is_bundled:
-            yield self._kubectl(f"delete pod -l {COMPONENT}=frr-k8s {ON_NODE}")
-        yield self._kubectl(
-            "delete frrconfiguration.frrk8s.metallb.io metallb-$NODE --ignore-not-found", self.external_namespace
+            yield shell_text("{} delete pod -l {}=frr-k8s {}", self._kubectl(), COMPONENT, ON_NODE)
+        yield shell_text(
+            "{} delete frrconfiguration.frrk8s.metallb.io metallb-$NODE --ignore-not-found",
+            self._kubectl(self.external_namespace),
         )
         yield "# With BFD, wait for its detection time: the router resets the sessions once more when it misses frr-k8s's bfdd."
         yield "# Repeat this until the node's sessions are up, and have sent all prefixes:"
@@ -61,27 +62,27 @@ class Handover:
         yield self._disown("speaker")
         yield rollback
         # One of them is the webhook that admits FRRConfigurations.
-        yield self._kubectl(f"rollout status deployment -l {INSTANCE}={shlex.quote(self.release)}")
+        yield shell_text("{} rollout status deployment -l {}={}", self._kubectl(), INSTANCE, self.release)
         yield EACH_NODE
         # A bundled frr-k8s starts again, because with BFD our speaker held the ports that its bfdd needs.
         components = "speaker" if self.external_namespace else "speaker,frr-k8s"
-        yield self._kubectl(f"delete pod -l '{COMPONENT} in ({components})' {ON_NODE}")
+        yield shell_text("{} delete pod -l {} {}", self._kubectl(), f"{COMPONENT} in ({components})", ON_NODE)
         yield "# Repeat this until the node's sessions are up, and PfxSnt counts their prefixes:"
-        pod = self._kubectl(f"get pod -o name -l {COMPONENT}=frr-k8s {ON_NODE}", self.external_namespace)
-        yield self._kubectl(f"exec $({pod}) -c frr -- vtysh -c 'show bgp vrf all summary'", self.external_namespace)
+        kubectl = self._kubectl(self.external_namespace)
+        pod = shell_text("{} get pod -o name -l {}=frr-k8s {}", kubectl, COMPONENT, ON_NODE)
+        yield shell_text("{} exec $({}) -c frr -- vtysh -c 'show bgp vrf all summary'", kubectl, pod)
 
     def _orphan(self, component: str) -> Iterator[str]:
         if self.tool is not Tool.HELM:
             yield f"# Keep {self.tool} from restoring the DaemonSet that the next command deletes. Its Pods keep running."
-        yield self._kubectl(f"delete daemonset {self._selector(component)} --cascade=orphan")
+        yield shell_text("{} delete daemonset {} --cascade=orphan", self._kubectl(), self._selector(component))
 
     def _disown(self, component: str) -> str:
         """Return the command that keeps a new DaemonSet from adopting, and so replacing, the running Pods."""
-        return self._kubectl(f"label pod {self._selector(component)} {INSTANCE}-")
+        return shell_text("{} label pod {} {}-", self._kubectl(), self._selector(component), INSTANCE)
 
     def _selector(self, component: str) -> str:
-        return f"-l {INSTANCE}={shlex.quote(self.release)},{COMPONENT}={component}"
+        return shell_text("-l {}={},{}={}", INSTANCE, self.release, COMPONENT, component)
 
-    def _kubectl(self, arguments: str, namespace: str = "") -> str:
-        program = shlex.join(["kubectl", *self.connection, "-n", namespace or self.namespace])
-        return f"{program} {arguments}"
+    def _kubectl(self, namespace: str = "") -> str:
+        return shell_text("kubectl {}", [*self.connection, "-n", namespace or self.namespace])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +15,7 @@ from lbctl.migrate.frr_k8s import Handover
 from lbctl.migrate.installed import FRR, FRR_K8S, NATIVE, Component, Version, components, parse_version
 from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
+from lbctl.output.shell import as_operand, shell_text
 
 CHART: Final = f"charts/{OUR_CHART}"
 INSTALL_GUIDE: Final = "docs/how-to/helm.md"
@@ -130,8 +130,8 @@ class Upgrade:
             yield "# Rollback: without these steps, BGP can be down on all nodes until frr-k8s has started."
             yield from (f"#   {line}" for line in self.rollback_steps)
         elif self.command:
-            yield shlex.join(self.command)
-            yield f"# Rollback: {shlex.join(self.rollback)}"
+            yield shell_text("{}", self.command)
+            yield f"# Rollback: {shell_text('{}', self.rollback)}"
 
 
 def upgrade(
@@ -166,8 +166,10 @@ def node_by_node(plain: Upgrade, speakers: Component, connection: Mapping[str, s
     """Return the upgrade with the steps that take over the BGP sessions of these speakers' frr-k8s."""
     flags = words_for("kubectl", connection)
     handover = Handover(plain.name, plain.namespace, plain.tool, speakers.external_frr_k8s, flags)
-    command = shlex.join(plain.command) or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
-    rollback = shlex.join(plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
+    command = (
+        shell_text("{}", plain.command) or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
+    )
+    rollback = shell_text("{}", plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
     return replace(plain, steps=list(handover.forwards(command)), rollback_steps=list(handover.backwards(rollback)))
 
 
@@ -184,7 +186,7 @@ def _chart_arguments(release: Release) -> list[str]:
         return [CHART]
     source = Path(release.source.file)
     parent_chart = str(source.parent) if source.name == "Chart.yaml" else "YOUR_CHART"
-    return [parent_chart, "--dependency-update"]
+    return [as_operand(parent_chart), "--dependency-update"]
 
 
 def _notes(release: Release, repository: str) -> Iterator[str]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from lbctl.documents.trees import at, objects_at, reference
 from lbctl.migrate.reading import FieldReader
 from lbctl.migrate.writing import Document, ResourceWriter, without_ends
+from lbctl.output.shell import pasteable
 from metallb_py.bootstrap.flags import is_on
 
 GLOBAL: Final = "global"
@@ -179,10 +180,9 @@ def _control_plane_advice(environment: Mapping[str, str]) -> str:
         ip = "IP"
     port = _number(environment.get("port", ""))
     custom_port = isinstance(port, int) and port != 6443
-    flags = f" --api-port={port}" if custom_port else ""
-    return (
-        f"keep it with svc_enable=false, or replace it with the experimental `metallb-py api-ip {ip}{flags} --print-manifest`"
-    )
+    flags = [f"--api-port={port}"] if custom_port else []
+    command = pasteable("metallb-py api-ip {} --print-manifest", [ip, *flags])
+    return f"keep it with svc_enable=false, or replace it with the experimental {command}"
 
 
 def _peer_entries(environment: FieldReader) -> Iterator[Sequence[str]]:

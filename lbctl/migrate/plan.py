@@ -7,7 +7,6 @@ differently may both announce an IP, or draw all traffic to one node.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
@@ -32,6 +31,7 @@ from lbctl.migrate.installed import Component, Version, components
 from lbctl.migrate.rejections import find_rejections
 from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.options import DEFAULT_NAMESPACE
+from lbctl.output.shell import pasteable
 
 Object = Mapping[str, Any]
 PATTERN: Final = frozenset("*?[")
@@ -312,5 +312,5 @@ def _taints(node: Object) -> Iterator[Step]:
     if untolerated := sorted(repelling - TOLERATED_TAINTS):
         ref = reference(node)
         text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
-        remedy = f"`lbctl maintenance start {shlex.quote(ref.name)}`, if it must not announce"
+        remedy = f"{pasteable('lbctl maintenance start {}', ref.name)}, if it must not announce"
         yield step(Section.AFTER, ref, "spec.taints", text, remedy)

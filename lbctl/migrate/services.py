@@ -6,7 +6,6 @@ It prints a kubectl command instead of a Service, because Services are managed b
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -15,6 +14,7 @@ from config.rules import DIFFERENT_PODS
 from lbctl.documents.trees import metadata_map
 from lbctl.migrate.reading import FieldReader, reader_for
 from lbctl.migrate.writing import Document
+from lbctl.output.shell import shell_text
 
 ADDRESSES: Final = "metallb.io/loadBalancerIPs"
 POOL: Final = "metallb.io/address-pool"
@@ -80,7 +80,7 @@ def _annotation(service: FieldReader, theirs: str, value: str) -> None:
         switched_on = ours == DIFFERENT_PODS and value in GO_TRUE  # We accept only one spelling.
         text = "true" if switched_on else value
         words = ("-n", service.ref.namespace or "default", service.ref.name, f"{ours}={text}")
-        service.notes.append(_note(service, path, f"corresponds to {ours}", f"kubectl annotate service {shlex.join(words)}"))
+        service.notes.append(_note(service, path, f"corresponds to {ours}", shell_text("kubectl annotate service {}", words)))
     elif theirs == "kube-vip.io/egress" and value in GO_TRUE:
         message = "has no equivalent, so the Pods' outgoing connections no longer come from the Service's IP"
         service.warn(path, message, "use your CNI's egress gateway, or keep kube-vip for this Service")

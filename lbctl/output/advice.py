@@ -1,18 +1,17 @@
 """Adds the user's choice of cluster to the commands that lbctl advises, so that a pasted one cannot reach another cluster.
 
-A message puts its command in backticks and names no cluster. The functions of formats.py, and the dashboard, call qualified().
+A message has its command from shell.py, and names no cluster. The functions of formats.py, and the dashboard, call qualified().
 """
 
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from config.text import escape
+from lbctl.output.shell import shell_text
 
 HELM_FLAGS: Final = {
     "--kubeconfig": "--kubeconfig",
@@ -22,9 +21,10 @@ HELM_FLAGS: Final = {
     "--tls-server-name": "--kube-tls-server-name",
 }
 """Helm's names for the flags of kubectl and lbctl. It has none for the others."""
-_IN_BACKTICKS: Final = re.compile(r"`[^`]*`?")
-"""A message that was cut may lack the second one."""
-_PROGRAM: Final = re.compile(r"(?:^`|&& |; |\| |\$\()(?P<name>kubectl|helm|lbctl)(?= )")
+_IN_BACKTICKS: Final = re.compile(r"`(?:kubectl|helm|lbctl) [^`]*`?")
+"""A message that was cut may lack the second one. One that shows a user's text may have a stray one."""
+_PROGRAM: Final = re.compile(r"""(?:^`|&& |; |\| |\$\()(?P<name>kubectl|helm|lbctl)(?= )|"'"|'[^']*'?""")
+"""The start of a command, or else a quoted value, in which nothing is one."""
 _NEEDS_NO_CLUSTER: Final = re.compile(
     r"lbctl (--help|check|completion|generate|migrate convert|explain LB\d)|kubectl kustomize|helm template"
 )
@@ -55,8 +55,10 @@ def qualified(text: str) -> str:
         return text
 
     def with_flags(program: re.Match[str]) -> str:
+        if program["name"] is None:
+            return program[0]
         command = program.string[program.start("name") :]
-        words = escape(shlex.join(words_for(program["name"], flags)))
+        words = shell_text("{}", words_for(program["name"], flags))
         has_them = command.startswith(f"{program['name']} {words}")
         if has_them or _NEEDS_NO_CLUSTER.match(command):
             return program[0]

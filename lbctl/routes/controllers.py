@@ -9,6 +9,7 @@ from typing import Final
 
 from controller.gateways.ownership import gateway_of
 from lbctl.facts.model import Facts, PodInfo
+from lbctl.output.shell import pasteable
 from lbctl.routes.model import Gateway, Ingress, Routing
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -52,7 +53,7 @@ class Controller:
         if not self.pods:
             return "the controller's log"
         namespace, _, name = self.pods[0].key.partition("/")
-        return f"`kubectl logs -n {namespace} {name}`"
+        return pasteable("kubectl logs -n {} {}", namespace, name)
 
     def listens_on(self, node: str, port: int) -> bool:
         """Return whether a port of a node's own IPs may lead to it."""

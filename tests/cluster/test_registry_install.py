@@ -113,7 +113,7 @@ def test_make_deploy_installs_and_upgrades_with_a_node_off(empty_cluster: Cluste
     wait_for(lambda: cluster.get("node/n3")["spec"].get("taints"), "the taint of n3")
     expose_web(cluster)
 
-    (without_n3,) = re.findall(r'SKIP_NODES="n3"', user.shell(f"! {deploy} 2>&1"))
+    (without_n3,) = re.findall(r"SKIP_NODES=n3", user.shell(f"! {deploy} 2>&1"))
     assert cluster.helm("list", "--short", "--all-namespaces") == ""
 
     printed = user.shell(f"{deploy} {without_n3}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from lbctl.output.shell import pasteable
 from tools.deploy import announcements, helm, image, ingress, installation, nodes, services, shell, trial, values
 from tools.deploy.announcements import Baseline
 from tools.deploy.options import Options
@@ -48,7 +49,7 @@ def carry_out(plan: Plan, options: Options) -> None:
             announcements.require_kept(plan.cluster, release.namespace, baseline, options.skip_services)
     except DeployError as error:
         if baseline.revision:
-            error.remedy += f"\nTo roll back, run `helm rollback {release.name} {baseline.revision} -n {release.namespace}`."
+            error.remedy += f"\nTo roll back, run {pasteable('helm rollback {} {} -n {}', release.name, baseline.revision, release.namespace)}."
         raise
     plan.record.unconfirmed = None
     plan.record.confirmed_values = plan.record.values

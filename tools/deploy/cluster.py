@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import re
-import shlex
 import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lbctl.output import advice
+from lbctl.output.shell import shell_text
 from tools.deploy import shell
 from tools.deploy.shell import DeployError
 
@@ -56,7 +56,7 @@ class Cluster:
         variable = ""
         kubeconfig = os.environ.get("KUBECONFIG", "")
         if os.pathsep in kubeconfig:  # The flag takes only one file.
-            variable = f"KUBECONFIG={shlex.quote(kubeconfig)} "
+            variable = shell_text("KUBECONFIG={} ", kubeconfig)
         elif kubeconfig:
             flags["--kubeconfig"] = kubeconfig
         with advice.for_cluster(flags):
@@ -97,7 +97,7 @@ def _as_typed(program: str) -> str:
     """Return a program's name, or its path if the user's shell would not find it."""
     if shutil.which(program, path=USERS_PATH):
         return program
-    return shlex.quote(str(LBCTL) if program == "lbctl" else shutil.which(program) or program)
+    return shell_text("{}", LBCTL if program == "lbctl" else shutil.which(program) or program)
 
 
 def last_applied(document: Document) -> Document:
@@ -119,7 +119,8 @@ def provide_clients() -> None:
     download = [shell.PYTHON, "-m", "lab.cluster.binaries", *missing]
     printed = shell.output(download, f"cannot get {names}", f"Install {names}.", timeout_s=shell.CHANGE_TIMEOUT_S, shown=False)
     folder = printed.splitlines()[-1]
-    shell.note(f"For your own commands: export PATH=$PATH:{shlex.quote(folder)}")
+    export = shell_text("export PATH=$PATH:{}", folder)
+    shell.note(f"For your own commands: {export}")
     os.environ["PATH"] += f"{os.pathsep}{folder}"
 
 

@@ -10,6 +10,7 @@ from enum import Enum
 from typing import Any, Final
 
 from config import yaml_text
+from lbctl.output.shell import pasteable
 from tools.deploy import shell, values
 from tools.deploy.cluster import Cluster, Document, last_applied
 from tools.deploy.shell import DeployError
@@ -36,7 +37,7 @@ class State(Enum):
     MISSING = f"will be installed. It is retired upstream; {BUNDLE}/README.md has the risks"
     OUTDATED = "will be upgraded"
     CURRENT = "is up to date"
-    CUSTOMIZED = f"is customized, and stays as it is. `kubectl diff -k {BUNDLE}` compares it with the bundle"
+    CUSTOMIZED = f"is customized, and stays as it is. {pasteable('kubectl diff -k {}', BUNDLE)} compares it with the bundle"
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +101,7 @@ def inspect(cluster: Cluster, last_digest: str) -> Comparison:
     if comparison.state is State.CUSTOMIZED and not is_installed(live):
         raise DeployError(
             "ingress-nginx is not installed, but the bundle would overwrite some of your objects",
-            f"See `kubectl diff -k {BUNDLE}`. Apply the bundle yourself, or omit INGRESS.",
+            f"See {pasteable('kubectl diff -k {}', BUNDLE)}. Apply the bundle yourself, or omit INGRESS.",
         )
     return comparison
 

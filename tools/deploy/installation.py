@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from lbctl.migrate import installed
 from lbctl.options import DEFAULT_NAMESPACE
+from lbctl.output.shell import pasteable
 from tools.deploy import shell
 from tools.deploy.cluster import Cluster, Document
 from tools.deploy.history import Revision
@@ -154,5 +155,5 @@ def require_upgradable(entry: Document) -> None:
         record = f"sh.helm.release.v1.{name}.v{entry['revision']}"
         raise DeployError(
             f"the Helm release {namespace}/{name} is {entry['status']}: another Helm command runs, or was killed",
-            f"If none runs, remove its unfinished revision with `kubectl delete secret {record} -n {namespace}`.",
+            f"If none runs, remove its unfinished revision with {pasteable('kubectl delete secret {} -n {}', record, namespace)}.",
         )

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 from config import node_addresses
 from config.model import IPAddress
+from lbctl.output.shell import pasteable
+from tools.deploy import shell
 from tools.deploy.cluster import Document
 from tools.deploy.shell import DeployError
 from tools.release.wheels import MACHINES
@@ -86,7 +88,7 @@ def require_ready(nodes: Iterable[Node], skipped: Collection[str]) -> None:
     if down:
         raise DeployError(
             f"node {names(down)} is NotReady, and a rollout would wait for it",
-            f"Bring it back, or remove it with `kubectl delete node {down[0].name}`. "
+            f"Bring it back, or remove it with {pasteable('kubectl delete node {}', down[0].name)}. "
             f"To go on without it, add {skipping(down, skipped)}.",
         )
 
@@ -109,4 +111,4 @@ def names(nodes: Iterable[Node]) -> str:
 def skipping(nodes: Iterable[Node], skipped: Collection[str]) -> str:
     """Return the make variable that also leaves these nodes out."""
     all_skipped = [*skipped, *(node.name for node in nodes)]
-    return f'SKIP_NODES="{" ".join(all_skipped)}"'
+    return shell.make_variable("SKIP_NODES", " ".join(all_skipped))

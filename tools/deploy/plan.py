@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from config.model import AddressRange
+from lbctl.output.shell import pasteable
 from tools.deploy import (
     doctor,
     engine,
@@ -155,7 +156,7 @@ def _destination(options: Options, wanted: Sequence[Node], release: Release) -> 
         shell.detail(f"This is a cluster of {local.load[0]}.")
         return local
     hosts = " ".join(node.name for node in wanted)
-    remedy = f'Add REGISTRY=registry.example.org, or NODES="{hosts}" to copy it by SSH.'
+    remedy = f"Add REGISTRY=registry.example.org, or {shell.make_variable('NODES', hosts)} to copy it by SSH."
     repository = (release.values.get("image") or {}).get("repository")
     if repository and repository != image.LOCAL_REPOSITORY:
         remedy += f" The release has REGISTRY={repository.rpartition('/')[0]}."
@@ -192,7 +193,7 @@ def _merge(cluster: Cluster, release: Release, users_values: Values, record: Rec
         names = " ".join([*overwrite, *(conflict.name for conflict in merged.conflicts)])
         raise DeployError(
             f"both {file} and the release have changed:{lines}",
-            f"To keep the release's value, write it into {file}. To use the file's, add OVERWRITE={shell.typed([names])}.",
+            f"To keep the release's value, write it into {file}. To use the file's, add {shell.make_variable('OVERWRITE', names)}.",
         )
     for difference in merged.changed:
         shell.note(difference.as_change())
@@ -224,7 +225,7 @@ def _rehearse(
     remedy = f"Correct {file}."
     if users_values.origin:
         values.write(DRAFT, users_values.text)
-        remedy = f"Run `cp {DRAFT} .`, and correct that copy."
+        remedy = f"Run {pasteable('cp {} .', DRAFT)}, and correct that copy."
     rehearsal = helm.rehearse(cluster, release, merged.values, way.repository, remedy)
     changed = [difference.name for difference in merged.changed]
     ignored.report(rehearsal.ignored, changed, file)

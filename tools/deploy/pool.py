@@ -15,6 +15,7 @@ from config.networks import Network
 from config.text import TextError, join_limited
 from config.values import DASHES, parse_ranges, show_range, without_host_bits
 from lbctl.options import DEFAULT_NAMESPACE
+from lbctl.output.shell import pasteable
 from tools.deploy import services, shell, values
 from tools.deploy.cluster import FIELD_MANAGER, Cluster, Document, last_applied
 from tools.deploy.nodes import Node
@@ -170,7 +171,7 @@ def _require_ips_kept(pool: Document, new: Sequence[AddressRange], all_services:
             if was_in_pool and not stays_in_pool:
                 raise DeployError(
                     f"POOL would remove {ip} from the pool {NAME}, but Service {services.key(service)} has that IP",
-                    f"Omit POOL, or include that IP. To renumber on purpose, use `kubectl edit ipaddresspool {NAME} -n {namespace}`.",
+                    f"Omit POOL, or include that IP. To renumber on purpose, use {pasteable('kubectl edit ipaddresspool {} -n {}', NAME, namespace)}.",
                 )
 
 

@@ -10,6 +10,7 @@ import urllib.request
 from dataclasses import dataclass
 from typing import Final
 
+from lbctl.output.shell import pasteable
 from tools.deploy import engine, shell
 from tools.deploy.image import Image
 from tools.deploy.shell import DeployError
@@ -61,7 +62,7 @@ class Registry:
         shell.run(
             [self.engine, *arguments],
             f"cannot push to {self.repository}",
-            f"Log in with `{self.engine} login {self.host}`. If the registry has no trusted certificate, "
+            f"Log in with {pasteable('{} login {}', self.engine, self.host)}. If the registry has no trusted certificate, "
             f"list it as insecure in the configuration of {self.engine}, and on the nodes.",
             timeout_s=shell.TRANSFER_TIMEOUT_S,
         )

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from lbctl.options import EXIT_OK
+from lbctl.output.shell import pasteable
 from lbctl.rollout_wait import RolloutWait
 from metallb_py.kube.access import CredentialsError, Overrides
 from metallb_py.kube.auth import Credentials
@@ -97,7 +98,9 @@ class Rollout:
         timeout = f"--timeout={self.timeout_s}s"
         command = self.cluster.kubectl("rollout", "status", *selection, "-n", self.namespace, timeout)
         if self._watch(command).returncode:
-            raise DeployError(f"{what} did not become ready", f"`kubectl describe pods -n {self.namespace}` says why.", command)
+            raise DeployError(
+                f"{what} did not become ready", f"{pasteable('kubectl describe pods -n {}', self.namespace)} says why.", command
+            )
 
     def wait_for_installation(self) -> bool:
         """Wait for the controller and the speakers; return whether `lbctl status` then finds no problem."""
@@ -177,7 +180,7 @@ class Rollout:
             if pull.owner_kind == "DaemonSet":
                 yield pull.pod, DeployError(f"node {pull.node} cannot get the image: {pull.message}", self.pull_remedy)
         for pod, container in crashing(pods, self.image):
-            remedy = f"`kubectl logs {pod} -c {container} -n {self.namespace}` says why."
+            remedy = f"{pasteable('kubectl logs {} -c {} -n {}', pod, container, self.namespace)} says why."
             yield pod, DeployError(f"the container {container} of Pod {pod} keeps crashing", remedy)
 
     def _pods(self) -> list[Document]:

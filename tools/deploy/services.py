@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from config.model import IPAddress
+from lbctl.output.shell import ShellText, pasteable, shell_text
 from tools.deploy import shell
 from tools.deploy.cluster import Cluster, Document
 from tools.deploy.shell import DeployError
@@ -39,12 +40,12 @@ def curl_command(service: Document) -> str:
     host = f"[{ips[0]}]" if ips[0].version == 6 else str(ips[0])
     ports = [port for port in service["spec"]["ports"] if port["protocol"] == "TCP"]
     if any(port["port"] == 80 for port in ports):
-        return f"curl http://{host}/"
+        return shell_text("curl {}", f"http://{host}/")
     for port in ports:
         if port["port"] == 8080 or "http" in {port.get("name"), port.get("appProtocol")}:
-            return f"curl http://{host}:{port['port']}/"
+            return shell_text("curl {}", f"http://{host}:{port['port']}/")
     if any(port["port"] == 443 for port in ports):
-        return f"curl --insecure https://{host}/"
+        return shell_text("curl --insecure {}", f"https://{host}/")
     return ""
 
 
@@ -58,7 +59,7 @@ def report(cluster: Cluster, lb_class: str, required: str) -> None:
     if not services:
         shell.note("No Service has an external IP yet. To try one:")
         for line in FIRST_SERVICE:
-            shell.note("  " + cluster.advice(f"`{line}`").strip("`"))
+            shell.note("  " + cluster.advice(pasteable("{}", ShellText(line))).strip("`"))
     services.sort(key=lambda service: key(service) != required)
     for service in services[:SHOWN]:
         ips = ", ".join(map(str, external_ips(service)))
@@ -82,7 +83,7 @@ def report(cluster: Cluster, lb_class: str, required: str) -> None:
 def explain(service_key: str) -> str:
     """Return the advice for a Service that does not work."""
     namespace, _, name = service_key.partition("/")
-    return f"`lbctl explain svc/{name} -n {namespace}` says why."
+    return f"{pasteable('lbctl explain svc/{} -n {}', name, namespace)} says why."
 
 
 def load_balancers(cluster: Cluster) -> list[Document]:

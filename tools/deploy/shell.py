@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import signal
 import subprocess
 import sys
@@ -11,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from lbctl.output.shell import shell_text
 from tools.release.product import ROOT
 
 WORK: Final = Path("build/deploy")
@@ -66,12 +66,17 @@ def detail(text: str) -> None:
 
 def typed(command: Command) -> str:
     """Return a command as it would be typed."""
-    return shlex.join(map(str, command))
+    return shell_text("{}", list(command))
+
+
+def make_variable(name: str, value: object) -> str:
+    """Return an argument of make as it would be typed. make itself expands a single dollar sign."""
+    return shell_text("{}={}", name, str(value).replace("$", "$$"))
 
 
 def show(command: Command, stdin: Path | None = None) -> None:
     """Print a command with VERBOSE=1."""
-    redirection = f" < {stdin}" if stdin else ""
+    redirection = shell_text(" < {}", stdin) if stdin else ""
     detail(f"$ {typed(command)}{redirection}")
 
 

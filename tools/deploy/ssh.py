@@ -14,6 +14,7 @@ from pathlib import Path
 from shutil import which
 from typing import Final
 
+from lbctl.output.shell import pasteable
 from tools.deploy import nodes, shell, subnets
 from tools.deploy.image import CONTENT_TAG, LOCAL_REPOSITORY, Image
 from tools.deploy.nodes import Node
@@ -181,7 +182,7 @@ def _visit(destination: str) -> Host:
     if result.returncode in {SSH_FAILED, shell.TIMED_OUT}:
         raise DeployError(
             f"cannot log in to {destination}: {shell.complaint(result)}",
-            f"`ssh {destination}` must work without a question or a password. "
+            f"{pasteable('ssh {}', destination)} must work without a question or a password. "
             "If the node is down, bring it back, or take it out of NODES and add SKIP_NODES=ITS_NAME.",
         )
     lines = result.stdout.splitlines()
@@ -268,4 +269,6 @@ def _with_typed_password(login: Login, later: Sequence[Login]) -> Login:
         if _is_accepted(with_password):
             return with_password
         shell.note(f"{destination} has rejected that password.")
-    raise DeployError(f"sudo on {destination} rejects the password", f"Try it with `ssh -t {destination} sudo true`.")
+    raise DeployError(
+        f"sudo on {destination} rejects the password", f"Try it with {pasteable('ssh -t {} sudo true', destination)}."
+    )

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from lbctl.migrate.installed import COMPONENTS
+from lbctl.output.shell import pasteable
 from tools.deploy import rollout, shell
 from tools.deploy.cluster import Cluster, Document
 from tools.deploy.shell import DeployError
@@ -91,7 +92,7 @@ def _wait(cluster: Cluster, namespace: str, awaited: dict[str, str], pull_remedy
         if now >= deadline:
             raise DeployError(
                 f"the image has not started on {', '.join(awaited.values())} within {TIMEOUT_S} s",
-                f"`kubectl get events -n {namespace}` says why.",
+                f"{pasteable('kubectl get events -n {}', namespace)} says why.",
             )
         listed = cluster.items("pods", "-n", namespace, "-l", LABEL, shown=False)
         pods = [pod for pod in listed if pod["metadata"]["name"] in awaited]

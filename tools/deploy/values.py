@@ -15,6 +15,7 @@ from typing import Any, Final
 import yaml
 
 from config import yaml_text
+from lbctl.output.shell import pasteable
 from tools.deploy import merge, shell
 from tools.deploy.cluster import Document
 from tools.deploy.installation import Release
@@ -49,12 +50,12 @@ def read(file: Path, release: Release, identity: str) -> Values:
     try:
         return Values(file, file.read_text(encoding="utf-8"))
     except (OSError, UnicodeError) as error:
-        start = f"run `{_export_command(release, file)}`" if release.exists else f"copy {EXAMPLE} there"
+        start = f"run {_export_command(release, file)}" if release.exists else f"copy {EXAMPLE} there"
         raise DeployError(f"cannot read {file}: {error}", f"Correct VALUES, or {start}.") from None
 
 
 def _export_command(release: Release, file: Path | str) -> str:
-    return f"helm get values {release.name} -n {release.namespace} -o yaml > {shell.typed([file])}"
+    return pasteable("helm get values {} -n {} -o yaml > {}", release.name, release.namespace, file)
 
 
 def require_same_cluster(
@@ -73,11 +74,11 @@ def require_same_cluster(
         shell.note(f"WARNING: so far, {values.file} was used for another cluster.")
         return
     effect = f"change {', '.join(names)}" if release.exists else "install metallb-py"
-    start = f"run `{_export_command(release, 'FILE')}`" if release.exists else f"copy {EXAMPLE}"
+    start = f"run {_export_command(release, 'FILE')}" if release.exists else f"copy {EXAMPLE}"
     raise DeployError(
         f"{values.file} belongs to another cluster, and would {effect} in this one",
         f"Check the context. To give this cluster its own file, {start}, and add VALUES=FILE. "
-        f"To use this file here too, name both once: VALUES={values.file} CONTEXT=NAME.",
+        f"To use this file here too, name both once: {shell.make_variable('VALUES', values.file)} CONTEXT=NAME.",
     )
 
 

@@ -18,6 +18,7 @@ from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.nodes import node_addresses, routing
 from lbctl.analysis.services.announcements import LIVE_STATES
 from lbctl.facts.model import Daemon, Facts, Transition
+from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Node
 from metallb_py.status.speaker import SpeakerStatus
 
@@ -41,7 +42,7 @@ def pod_findings(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             "LB054",
             f"no speaker Pod found in namespace {facts.lb_namespace}",
-            f"Run `kubectl describe daemonsets -n {facts.lb_namespace}`, and check the Events, tolerations and nodeSelector.",
+            f"Run {pasteable('kubectl describe daemonsets -n {}', facts.lb_namespace)}, and check the Events, tolerations and nodeSelector.",
             advisory=facts.only_allocates,
         )
     unready = list(_unready_speakers(facts))

@@ -14,6 +14,7 @@ from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Daemon, Facts, Rollout, Transition, Workload
 from lbctl.facts.rollout import COMPONENTS
+from lbctl.output.shell import pasteable, shell_text
 from metallb_py.kube.objects import Node
 
 NODES_SHOWN = 3
@@ -88,7 +89,7 @@ def _stalled(rollout: Rollout, down: set[str], facts: Facts) -> Finding | None:
         "LB155",
         f"the rollout of DaemonSet {rollout.name} is stalled: it waits for {join_limited(blocking, NODES_SHOWN)} (NotReady), "
         f"and the old speaker still runs on {join_limited(outdated, NODES_SHOWN)}",
-        f"Finish it with `{_command(rollout, facts.lb_namespace, len(blocking), len(outdated))}`",
+        f"Finish it with {_command(rollout, facts.lb_namespace, len(blocking), len(outdated))}",
     )
 
 
@@ -103,12 +104,13 @@ def _limit(rollout: Rollout) -> int:
 
 def _command(rollout: Rollout, namespace: str, blocking: int, outdated: int) -> str:
     """Return a shell command that lets Kubernetes replace one live speaker at a time, and then restores the limit."""
-    target = f"daemonset/{rollout.name} --namespace {namespace}"
+    target = shell_text("daemonset/{} --namespace {}", rollout.name, namespace)
 
     def patch(limit: int | str) -> str:
         change = {"spec": {"updateStrategy": {"rollingUpdate": {"maxUnavailable": limit}}}}
-        return f"kubectl patch {target} -p '{json.dumps(change, separators=(',', ':'))}'"
+        return shell_text("kubectl patch {} -p {}", target, json.dumps(change, separators=(",", ":")))
 
-    updated = f"jsonpath='{{.status.updatedNumberScheduled}}'={min(rollout.updated + outdated, rollout.desired)}"
-    wait = f"kubectl wait {target} --for={updated} --timeout={MINUTES_PER_POD * outdated}m"
-    return f"{patch(blocking + 1)} && {wait}; {patch(rollout.max_unavailable)}"
+    updated = min(rollout.updated + outdated, rollout.desired)
+    condition = shell_text("jsonpath={}={}", "{.status.updatedNumberScheduled}", updated)
+    wait = shell_text("kubectl wait {} --for={} --timeout={}m", target, condition, MINUTES_PER_POD * outdated)
+    return pasteable("{} && {}; {}", patch(blocking + 1), wait, patch(rollout.max_unavailable))

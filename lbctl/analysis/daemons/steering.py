@@ -11,6 +11,7 @@ from config.text import join_limited
 from lbctl.analysis.daemons.members import JOIN_ADVICE, non_members
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
+from lbctl.output.shell import pasteable
 from metallb_py.status.steering import DirectReturnStatus, SteeringStatus
 
 NODES_SHOWN = 5
@@ -74,7 +75,7 @@ def _return_routes(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             "LB076",
             f"Direct server return leaves out {node}: it has no IPv{version} default route, or its gateway does not answer.",
-            advice=f"Give {node} the route to the clients that the other nodes have; see `ip -{version} route` and `ip neighbour` there.",
+            advice=f"Give {node} the route to the clients that the other nodes have; see {pasteable('ip -{} route', version)} and `ip neighbour` there.",
         )
 
 

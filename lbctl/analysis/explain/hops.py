@@ -24,6 +24,7 @@ from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts
+from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Service, ServicePort
 
 IP: Final = "IP"
@@ -222,7 +223,7 @@ def _read_more(kinds: str) -> str:
 
 
 def _probe(key: str) -> str:
-    return f"run `lbctl probe {key}` on a client"
+    return f"run {pasteable('lbctl probe {}', key)} on a client"
 
 
 def _ip(explanation: Explanation) -> Hop:
@@ -335,7 +336,7 @@ def port_hop(view: Service, port: ServicePort, facts: Facts) -> Hop:
     if facts.has_read("slices", view.key) and not has_endpoints:
         return replace(hop, text="there is no Pod to try", test="")
     if view.key not in facts.pod_ports:
-        return replace(hop, test=f"run `lbctl explain {view.key}` with a kubeconfig")
+        return replace(hop, test=f"run {pasteable('lbctl explain {}', view.key)} with a kubeconfig")
     if port.protocol == "SCTP":
         return replace(hop, test="connect with an SCTP client")
     return hop

@@ -11,6 +11,7 @@ from config.model import AddressRange, IPAddress
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
+from lbctl.output.shell import pasteable
 from metallb_py.status.host import IpRange
 
 NODES_SHOWN = 5
@@ -31,11 +32,14 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
     for (name, gateway, problem), nodes in _listed(failing):
         yield Finding("LB131", f"replies for L2Advertisement {name} do not go through {gateway} on {nodes}: {problem}")
     for (name, interface, leaves_by), nodes in _listed(asymmetric):
-        command = f"kubectl annotate --overwrite l2advertisements.metallb.io -n {facts.lb_namespace} {name} {GATEWAY}=ROUTER_IP"
+        setting = f"{GATEWAY}=ROUTER_IP"
+        command = pasteable(
+            "kubectl annotate --overwrite l2advertisements.metallb.io -n {} {} {}", facts.lb_namespace, name, setting
+        )
         yield Finding(
             "LB130",
             f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, but replies to remote clients would leave by {leaves_by}",
-            advice=f"If clients come through a router on {interface}, name it, with one IP per family: `{command}`",
+            advice=f"If clients come through a router on {interface}, name it, with one IP per family: {command}",
         )
 
 

@@ -11,6 +11,7 @@ from config.text import join_limited
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.requests.results import doubtful, failed, some, undecided, unread
 from lbctl.facts.model import Facts
+from lbctl.output.shell import pasteable
 from lbctl.routes import matching
 from lbctl.routes.controllers import Controller, services_at
 from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule, Survey
@@ -84,7 +85,9 @@ def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
     text = f"no Ingress or HTTPRoute has a rule for the host {url.host}"
     published = {address for entry in (*routing.ingresses, *routing.gateways) for address in entry.addresses}
     if plain := [service.key for ip in survey.resolved if ip not in published for service in services_at(ip, facts)]:
-        advice = f"If Service {plain[0]} is no ingress controller, it needs no rule; run `lbctl explain {plain[0]}`."
+        advice = (
+            f"If Service {plain[0]} is no ingress controller, it needs no rule; run {pasteable('lbctl explain {}', plain[0])}."
+        )
         return undecided(RULE, "LB203", text, advice)
     if hosts and ip_of(url.host):
         return failed(RULE, "LB203", text, f"Rules match the name in the URL. Use one of these: {some(hosts)}.")

@@ -11,6 +11,7 @@ from config.model import IPAddress
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
+from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service, ServicePort
 
 CILIUM_PLACEHOLDER: Final = "192.192.192.192"
@@ -183,4 +184,5 @@ def advice(service: Service, facts: Facts) -> str:
 
 
 def _inspect_pods(pods: list[str], state: str, service: Service) -> str:
-    return f"Find out why these Pods are {state}: {join_limited(pods, 3)}. Run `kubectl describe pod {pods[0]} -n {service.metadata.namespace}`."
+    describe = pasteable("kubectl describe pod {} -n {}", pods[0], service.metadata.namespace)
+    return f"Find out why these Pods are {state}: {join_limited(pods, 3)}. Run {describe}."

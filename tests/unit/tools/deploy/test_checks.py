@@ -62,7 +62,7 @@ def test_a_bad_variable_is_named(flags):
 @pytest.mark.parametrize("unfit", [{"ready": "Unknown"}, {"architecture": "riscv64"}])
 def test_an_unfit_node_must_be_skipped(unfit):
     cluster = [node(), node("n2", **unfit), node("n3"), node("w1", operatingSystem="windows", ready="False")]
-    assert 'SKIP_NODES="n3 n2"' in refusal(nodes.chosen, cluster, ["n3"])
+    assert "SKIP_NODES='n3 n2'" in refusal(nodes.chosen, cluster, ["n3"])
     assert nodes.names(nodes.chosen(cluster, ["n2"])) == "n1, n3"
 
 
@@ -191,7 +191,7 @@ def test_only_failed_pulls_of_this_build_count():
     ("ip", "ports", "command"),
     [
         ("192.0.2.20", [{"port": 443}, {"port": 80}], "curl http://192.0.2.20/"),
-        ("2001:db8::20", [{"port": 3000, "name": "http"}], "curl http://[2001:db8::20]:3000/"),
+        ("2001:db8::20", [{"port": 3000, "name": "http"}], "curl 'http://[2001:db8::20]:3000/'"),
         ("192.0.2.20", [{"port": 80, "protocol": "UDP"}, {"port": 22}], ""),
     ],
 )
