@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from lbctl.client_probe.request import resolve
+from lbctl.facts.api import with_events_of
 from lbctl.facts.model import Facts
 from lbctl.options import CommandError, credentials
 from lbctl.routes import survey
@@ -70,4 +71,6 @@ class Lookup:
         if self.survey is None:
             return facts
         self.survey = await survey.with_references(client, self.survey, namespace)
+        kinds = {named.kind for named in (*self.survey.entries, *self.survey.routes)}
+        facts = await with_events_of(client, facts, sorted(kinds))
         return await survey.with_backends(client, facts, self.survey, namespace, web_requests=self._web_requests)

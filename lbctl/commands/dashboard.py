@@ -1,4 +1,4 @@
-"""`lbctl dashboard`: serves the dashboard on 127.0.0.1 until Ctrl-C, and refreshes it every few seconds."""
+"""`lbctl dashboard`: serves the dashboard on 127.0.0.1 until Ctrl-C, and refreshes it while its page is open."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ def serve(server: DashboardServer, options: argparse.Namespace) -> None:
     try:
         while True:
             time.sleep(pause_s)
+            server.wait_for_viewer()
             started = time.monotonic()
             try:
                 facts, running = applications.collect(options)

@@ -20,6 +20,10 @@ async function get(path) {
 }
 
 async function refresh() {
+  if (document.hidden) {  // Without requests, lbctl stops reading the cluster.
+    document.addEventListener('visibilitychange', refresh, {once: true});
+    return;
+  }
   const main = document.querySelector('main');
   try {
     const [revision, at, age] = (await get('revision')).split(' ');

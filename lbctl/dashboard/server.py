@@ -49,6 +49,8 @@ class DashboardServer(ThreadingHTTPServer):
         self._read_at = 0.0
         self._due_at = 0.0
         self._error = ""
+        self._requested = threading.Event()
+        self._is_paused = False
 
     @property
     def url(self) -> str:
@@ -66,6 +68,15 @@ class DashboardServer(ThreadingHTTPServer):
             self._error = ""
             self._due_at = self._read_at + next_in_s
 
+    def wait_for_viewer(self) -> None:
+        """Return once a file has been requested since the last call. An open page requests one every two seconds."""
+        with self._lock:
+            self._is_paused = True
+        self._requested.wait()
+        self._requested.clear()
+        with self._lock:
+            self._is_paused = False
+
     def fail(self, error: str) -> None:
         """Mark the data as stale."""
         with self._lock:
@@ -75,8 +86,12 @@ class DashboardServer(ThreadingHTTPServer):
         """Return a file's media type and content. Browsers poll `revision`, and reload when its first word changes."""
         now = time.time()
         with self._lock:
+            is_overdue = now > self._due_at + OVERDUE_S
+            if is_overdue and self._is_paused:
+                self._error = "the page was not open, so the cluster is being read again"
+            self._requested.set()
             stale = self._error
-            if not stale and now > self._due_at + OVERDUE_S:
+            if not stale and is_overdue:
                 stale = "the cluster is not responding"
             revision = f"{self._revision}-stale" if stale else str(self._revision)
             current = self._view

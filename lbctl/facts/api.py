@@ -44,10 +44,10 @@ class _Reader:
         self.answered = False
         self.failure: KubeError | None = None
 
-    async def all(self, resource: Resource[T], where: str | None) -> tuple[T, ...] | None:
+    async def all(self, resource: Resource[T], where: str | None, field_selector: str = "") -> tuple[T, ...] | None:
         """Return all objects of a kind, or None. Without cluster-wide permission, one namespace is read into `partial`."""
         try:
-            return await self._list(resource, where)
+            return await self._list(resource, where, field_selector)
         except Forbidden as error:
             forbidden = error
         except KubeError as error:
@@ -64,12 +64,30 @@ class _Reader:
         self.read_failures.append(ReadFailure(unread, _reason(forbidden, resource)))
         return None
 
-    async def _list(self, resource: Resource[T], where: str | None) -> tuple[T, ...]:
-        listing = await self._client.list_all(resource, namespace=where)
+    async def events(self, lb_namespace: str) -> tuple[RawObject, ...] | None:
+        """Return the Events of Services, Nodes and Namespaces, and those in the installation's namespace.
+
+        Workloads leave tens of thousands of others. The Events of objects without a namespace are in `default`.
+        """
+        scopes = ((None, _about("Service")), ("default", _about("Node")), ("default", _about("Namespace")), (lb_namespace, ""))
+        by_key: dict[str, RawObject] = {}
+        for where, selector in scopes:
+            listed = await self.all(resources.EVENTS, where, selector)
+            if listed is None:
+                return None
+            by_key.update((event.key, event) for event in listed)
+        return tuple(by_key.values())
+
+    async def _list(self, resource: Resource[T], where: str | None, field_selector: str = "") -> tuple[T, ...]:
+        listing = await self._client.list_all(resource, namespace=where, field_selector=field_selector)
         self.answered = True
         for malformed in listing.undecoded:
             self.read_failures.append(ReadFailure(f"{resource.kind} {sanitize(malformed.key)}", sanitize(malformed.problem)))
         return tuple(listing.items)
+
+
+def _about(kind: str) -> str:
+    return f"involvedObject.kind={kind}"
 
 
 def _reason(error: KubeError, resource: Resource[Any]) -> str:
@@ -106,10 +124,12 @@ async def read(client: KubeClient, *, lb_namespace: str, namespace: str) -> Fact
         KubeError: the API server is unreachable, or rejects the credentials.
     """
     reader = _Reader(client, namespace)
-    tasks = {}
+    tasks: dict[str, asyncio.Task[tuple[Any, ...] | None]] = {}
     async with asyncio.TaskGroup() as group:
         for kind, (resource, where) in kinds(lb_namespace).items():
-            if kind != GATEWAYS.kind:  # Those are read below, and only if the controller serves them.
+            if kind == resources.EVENTS.kind:
+                tasks[kind] = group.create_task(reader.events(lb_namespace))
+            elif kind != GATEWAYS.kind:  # Those are read below, and only if the controller serves them.
                 tasks[kind] = group.create_task(reader.all(resource, where))
     if reader.failure is not None and not reader.answered:
         raise reader.failure
@@ -120,7 +140,22 @@ async def read(client: KubeClient, *, lb_namespace: str, namespace: str) -> Fact
     in_namespace = facts_of(reader.partial, lb_namespace)
     facts = facts_of(by_kind, lb_namespace, reader.read_failures)
     partial = NamespacedFacts(namespace, in_namespace.services, in_namespace.slices, in_namespace.events)
-    return replace(facts, partial=partial, read_at=time.time())
+    facts = replace(facts, partial=partial, read_at=time.time())
+    return await with_events_of(client, facts, [GATEWAYS.kind] if facts.gateways else [])
+
+
+async def with_events_of(client: KubeClient, facts: Facts, object_kinds: Iterable[str]) -> Facts:
+    """Return the facts with the Events of further kinds of object. Each kind makes the API server go through all Events."""
+    for kind in object_kinds:
+        if facts.events is None:
+            break
+        try:
+            listing = await client.list_all(resources.EVENTS, field_selector=_about(kind))
+        except KubeError as error:
+            return facts.with_statuses((), [ReadFailure(f"the Events of {kind} objects", _reason(error, resources.EVENTS))])
+        events = {*facts.events, *(_parse_all(listing.items, parse_event) or ())}
+        facts = replace(facts, events=tuple(sorted(events)))
+    return facts
 
 
 async def read_daemons(client: KubeClient, lb_namespace: str) -> tuple[Daemon, ...]:

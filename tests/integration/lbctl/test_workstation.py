@@ -16,8 +16,10 @@ import pytest
 from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
 from lbctl import subjects
+from lbctl.facts import api
 from metallb_py.kube.resources import (
     ENDPOINT_SLICES,
+    EVENTS,
     INGRESSES,
     L2_ADVERTISEMENTS,
     NAMESPACES,
@@ -100,6 +102,29 @@ async def shop(cluster: Cluster, capsys: pytest.CaptureFixture[str]):
         return status, printed.out or printed.err
 
     return run
+
+
+async def test_only_the_events_that_lbctl_shows_are_read(cluster: Cluster, shop) -> None:
+    subjects = {
+        "Pod default/app": False,
+        "Deployment default/app": False,
+        "Ingress default/shop": False,
+        "Service default/other": True,
+        "Node n1": True,
+        "Namespace team": True,
+        f"DaemonSet {NAMESPACE}/speaker": True,
+    }
+    for number, subject in enumerate(subjects):
+        kind, key = subject.split()
+        namespace, _, name = key.rpartition("/")
+        about = {"kind": kind, "namespace": namespace, "name": name}
+        where = {"namespace": namespace or "default"}
+        await cluster.add(EVENTS, f"e{number}", where, involvedObject=about, type="Warning", reason="Trouble")
+    facts = await api.read(cluster.client, lb_namespace=NAMESPACE, namespace="default")
+    read = [event.object for event in facts.events if event.reason == "Trouble"]
+    assert sorted(read) == sorted(subject for subject, is_shown in subjects.items() if is_shown)
+    await publish(cluster, "192.168.20.20")
+    assert "Trouble" in (await shop("explain ingress/shop"))[1]
 
 
 async def test_explain_follows_an_ingress_to_its_backend(cluster: Cluster, shop) -> None:

@@ -134,3 +134,17 @@ def test_a_misspelled_annotation_marks_its_service() -> None:
     said = Elements(html(cluster_with(a_service(annotations={"metallb.io/adress-pool": "public"})))).said
     assert "WARN No client is known to be affected" in said
     assert "metallb.io/adress-pool" in said
+
+
+def test_a_refresh_waits_for_a_viewer_who_is_told_that_the_data_is_old(site: DashboardServer) -> None:
+    site.show(cluster_with(), next_in_s=-OVERDUE_S - 1)
+    refresher = threading.Thread(target=site.wait_for_viewer, daemon=True)
+    refresher.start()
+    assert get(site, "/wrong/revision")[0] == 404
+    refresher.join(0.2)
+    assert refresher.is_alive()
+    assert "STALE: the page was not open" in get(site, "/word/")[1]
+    refresher.join(60)
+    assert not refresher.is_alive()
+    site.show(cluster_with())
+    assert 'id="verdict" class="ok"' in get(site, "/word/")[1]
