@@ -668,6 +668,23 @@ _ALL: Final = (
         ("NO_BGP_PEER",),
     ),
     Code(
+        "LB096",
+        "The CNI bypasses redirects between Pods",
+        "Cilium and Antrea forward and translate the Pods' packets themselves, so these do not reach the speaker's rules. Such "
+        "clients wait until fast failover has set a dead node's Pods to not ready, which needs the control plane.",
+        "Keep DNS and backend Pods off the control plane nodes, and let the ingress controller retry on another Pod. If that "
+        "CNI is no longer in use, delete its interface cilium_host or antrea-gw0.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB097",
+        "Cluster IPs are not redirected",
+        "A speaker redirects cluster IPs only if kube-proxy's settings show that clients keep the same source IP.",
+        "In kube-proxy's configuration, set clusterCIDR to the Pod network, turn masqueradeAll off, and let metricsBindAddress "
+        "include port 10249 of localhost. Then restart kube-proxy.",
+        Symptom.NONE,
+    ),
+    Code(
         "LB100",
         "The client has no route",
         "The machine that ran `lbctl probe` has no route to the IP, or a router or firewall reports the IP as unreachable.",

@@ -8,6 +8,7 @@ import time
 from dataclasses import replace
 
 from lbctl.analysis.addresses.pools import NO_POOL
+from lbctl.analysis.outages import availability
 from lbctl.analysis.overview import Overview, explanations, overview
 from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
@@ -23,7 +24,7 @@ MAX_FINDINGS = 20
 """How many findings the default output shows; -o wide, json and yaml show all."""
 WAIT_TIMEOUT_S = 300.0
 SETTLE_S = 10.0
-"""How long problems may last after a rollout: a new speaker has yet to report its announcements and BGP sessions."""
+"""How long problems may last after a rollout: a new speaker has yet to report its announcements, BGP sessions and features."""
 
 
 def _state(facts: Facts, *, after_rollout: bool) -> Overview:
@@ -149,6 +150,7 @@ def _settled(options: argparse.Namespace, deadline: float) -> Facts:
     while True:
         facts = _collect(options)
         state = _state(facts, after_rollout=True)
-        if _exit_status(state) == EXIT_OK or facts.is_absent or time.monotonic() >= deadline:
+        is_settled = _exit_status(state) == EXIT_OK and not availability.warnings(facts)
+        if is_settled or facts.is_absent or time.monotonic() >= deadline:
             return facts
         time.sleep(POLL_S)

@@ -13,6 +13,7 @@ from metallb_py.status.controller import ControllerStatus
 from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
 from speaker.decide.reason import Reason
+from speaker.steering.pod_networks import bypassing_cni
 
 DISPENSABLE_SECTIONS: Final = frozenset({"revision", "has_lost_session", "not_ready", "routing"})
 """Sections that 0.10 lacks. No check passes because of them, so their absence needs no warning."""
@@ -34,8 +35,16 @@ def complete(status: ControllerStatus | SpeakerStatus) -> None:
     """Add to a status that was just decoded what a daemon of this release would have reported."""
     if isinstance(status, ControllerStatus):
         _complete_controller(status)
-    elif status.revision == 0:
+        return
+    if status.revision == 0:
         _complete_speaker(status)
+    _complete_steering(status)
+
+
+def _complete_steering(status: SpeakerStatus) -> None:
+    """Up to 0.12, only a speaker's list of interfaces shows its CNI."""
+    if status.steering and status.steering.bypassing_cni is None and status.routing is not None:
+        status.steering.bypassing_cni = bypassing_cni(status.routing.links)
 
 
 def _complete_controller(status: ControllerStatus) -> None:

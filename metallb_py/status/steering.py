@@ -36,6 +36,10 @@ class SteeringStatus(Struct, kw_only=True):
     redirected: RedirectsStatus = field(default_factory=RedirectsStatus)
     forwarded: Mapping[str, Mapping[str, int | None]]
     """The number of open connections, by IP and previous owner; None until they are counted."""
+    forwarding_problem: str | None = None
+    """The part of `problem` that keeps it from keeping connections; None if that is unknown."""
+    bypassing_cni: str | None = None
+    """The CNI that takes the Pods' packets past the redirects; empty if there is none, and None if that is unknown."""
 
 
 class DirectReturnStatus(Struct, kw_only=True):

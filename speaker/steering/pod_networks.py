@@ -35,6 +35,19 @@ _TO_PODS: Final = re.compile(
     """,
     re.VERBOSE,
 )
+_BYPASSING_CNIS: Final = {"cilium_host": "Cilium", "antrea-gw0": "Antrea"}
+"""By their interface, the CNIs that forward and translate the Pods' packets outside netfilter, even beside kube-proxy."""
+
+
+def bypassing_cni(interfaces: Container[str]) -> str:
+    """Return the CNI that takes the Pods' packets past the redirects of Pod IPs and cluster IPs; empty if there is none.
+
+    An interface can outlast its CNI, so this is only reported, and the redirects are loaded all the same.
+    """
+    for interface, cni in _BYPASSING_CNIS.items():
+        if interface in interfaces:
+            return cni
+    return ""
 
 
 def pod_networks(routes: Collection[Route], names: Mapping[int, str], uplinks: Container[int]) -> tuple[Network, ...]:

@@ -7,7 +7,7 @@ before. Avoidance keeps new connections away from the endpoints on a failed node
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final, TypeAlias
 
 from config.model import IPAddress, NodeName
@@ -19,6 +19,7 @@ from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
 from speaker.steering.avoidance.endpoints import ClusterIpRedirects, PodRedirects, Redirects
 from speaker.steering.avoidance.reboots import Stage
+from speaker.steering.pod_networks import bypassing_cni
 
 SERVICES_SHOWN: Final = 3
 
@@ -43,6 +44,7 @@ class Reporter:
         self._recorder = recorder
         self._metrics = metrics
         self._log = get_logger("steering")
+        self._forwarding_problem: str | None = None
         self._avoidance_problem: str | None = None
         self._problem = "it is starting"
         self._last_warning = ""
@@ -58,6 +60,7 @@ class Reporter:
 
         `quietly` leaves out the log and the Event.
         """
+        self._forwarding_problem = forwarding_problem
         self._avoidance_problem = avoidance_problem
         self._problem = _describe_problems(forwarding_problem, avoidance_problem)
         self._metrics.available.set(not self._problem)
@@ -149,8 +152,8 @@ class Reporter:
         self._forwarded_to = set(totals)
         self._metrics.connections.set(totals.total())
 
-    def status(self) -> SteeringStatus:
-        """Return the state for /status."""
+    def status(self, interfaces: Container[str] = ()) -> SteeringStatus:
+        """Return the state for /status, given the names of all the node's interfaces."""
         return SteeringStatus(
             problem=self._problem,
             avoidance_problem=self._avoidance_problem,
@@ -166,6 +169,8 @@ class Reporter:
                 skipped=self._pod_redirects.skipped,
             ),
             forwarded={str(ip): dict(owners.items()) for ip, owners in self._forwarded.items()},
+            forwarding_problem=self._forwarding_problem,
+            bypassing_cni=bypassing_cni(interfaces),
         )
 
 

@@ -24,6 +24,7 @@ class SteeringSubsystem:
         self.steering: optional.Steering | None = None
         self._reporter: optional.Reporter | None = None
         self._tasks: Tasks = {}
+        self._links = context.links
         if not context.settings.traffic_steering:
             return
         self._reporter = optional.Reporter(context.me, api.recorder, context.metrics.steering)
@@ -94,7 +95,9 @@ class SteeringSubsystem:
 
     def report(self) -> SteeringStatus | None:
         """Return the state for /status; None if it is turned off."""
-        return None if self._reporter is None else self._reporter.status()
+        if self._reporter is None:
+            return None
+        return self._reporter.status({link.name for link in self._links.links})
 
 
 class SteeringFollower(Follower):

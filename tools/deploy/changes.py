@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from lbctl.output.shell import pasteable
-from tools.deploy import announcements, helm, image, ingress, installation, nodes, services, shell, trial, values
+from tools.deploy import announcements, features, helm, image, ingress, installation, nodes, services, shell, trial, values
 from tools.deploy.announcements import Baseline
 from tools.deploy.options import Options
 from tools.deploy.plan import Plan
@@ -141,7 +141,8 @@ def _set_up_ingress(plan: Plan, rollout: Rollout) -> None:
 
 def _report(plan: Plan, options: Options, tag: str, *, healthy: bool) -> None:
     cluster = plan.cluster
-    if healthy:
+    unavailable = features.unavailable(cluster, plan.release.namespace)
+    if healthy and not unavailable:
         shell.step(f"metallb-py {tag} runs in context {cluster.context}")
     else:
         shell.step(cluster.advice(f"metallb-py {tag} is deployed, with warnings. `lbctl doctor` names their remedies"))
@@ -150,3 +151,4 @@ def _report(plan: Plan, options: Options, tag: str, *, healthy: bool) -> None:
         services.report(cluster, lb_class, ingress.SERVICE if options.ingress else "")
     else:
         shell.note("Services get no IP until there is a pool. Add POOL=FIRST_IP-LAST_IP, or see docs/how-to/bgp.md.")
+    features.report(cluster, unavailable)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
 
 from msgspec import UNSET
 
@@ -17,6 +19,38 @@ from metallb_py.status.steering import DirectReturnStatus, SteeringStatus
 NODES_SHOWN = 5
 SERVICES_SHOWN = 3
 SHARES_SHOWN = 20
+
+_WITHOUT_KUBE_PROXY: Final = (
+    "If the node has kube-proxy, let it answer on port 10256 of localhost. If the CNI replaces it, keep fast failover on, "
+    "because it still helps (docs/networks/cni.md#without-kube-proxy)."
+)
+_LOAD_MODULES: Final = (
+    "On that node, run `modprobe -a nf_conntrack_netlink nf_tables nft_fwd_netdev nft_hash nft_ct nft_masq nft_nat nft_numgen`, "
+    "and list those modules in a file in /etc/modules-load.d/."
+)
+_KNOWN_PROBLEMS: Final = {
+    "an eBPF proxy": ("traffic steering needs kube-proxy", _WITHOUT_KUBE_PROXY),
+    "it needs nf_conntrack_netlink": ("traffic steering lacks a kernel module", _LOAD_MODULES),
+}
+"""A summary and a remedy, by the words with which speakers of every release describe a problem."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """A reason why traffic steering does not work on some nodes, and which of its parts still do."""
+
+    problem: str
+    nodes: Sequence[str]
+    summary: str = "traffic steering is on but does not work"
+    advice: str = ""
+    forwards: bool = False
+    redirects: bool = False
+
+    @property
+    def finding(self) -> Finding:
+        """The failure as `lbctl doctor` names it."""
+        text = f"Traffic steering does not work on {join_limited(self.nodes, NODES_SHOWN)}: {self.problem}."
+        return Finding("LB076", text, self.advice)
 
 
 def _reports(facts: Facts) -> Mapping[str, SteeringStatus]:
@@ -52,18 +86,40 @@ def turned_off(facts: Facts) -> list[str]:
     return sorted(with_speaker - _turned_on(facts))
 
 
+def unreported(facts: Facts) -> list[str]:
+    """Return the nodes that may steer, but whose report is missing."""
+    expected = _turned_on(facts) | _without_report(facts)
+    return sorted(expected - _reports(facts).keys())
+
+
+def failures(facts: Facts) -> Iterator[Failure]:
+    """Yield each reason why it does not work on some nodes, given that it is turned on."""
+    reports = _reports(facts)
+    for problem, nodes in _nodes_by_problem(facts).items():
+        if problem:
+            yield _reported_failure(nodes, [reports[node] for node in nodes])
+    if without_flag := turned_off(facts):
+        yield Failure("the speaker runs without --traffic-steering, unlike the others", without_flag)
+    if outside := sorted(non_members(reports, facts)):
+        yield Failure("not in the memberlist cluster", outside, advice=JOIN_ADVICE)
+
+
+def _reported_failure(nodes: Sequence[str], reports: Sequence[SteeringStatus]) -> Failure:
+    """Return the failure of nodes that report the same problem. If an older speaker names no part, both count as failed."""
+    failure = Failure(
+        reports[0].problem,
+        nodes,
+        forwards=all(report.forwarding_problem == "" for report in reports),
+        redirects=all(report.avoidance_problem == "" for report in reports),
+    )
+    for words, (summary, advice) in _KNOWN_PROBLEMS.items():
+        if words in failure.problem:
+            return replace(failure, summary=summary, advice=advice)
+    return failure
+
+
 def _findings(facts: Facts) -> list[Finding]:
-    nodes = _nodes_by_problem(facts)
-    nodes["the speaker runs without --traffic-steering, unlike the others"] = turned_off(facts)
-    findings = [
-        Finding("LB076", f"Traffic steering does not work on {join_limited(names, NODES_SHOWN)}: {problem}.")
-        for problem, names in nodes.items()
-        if problem and names
-    ]
-    outside = sorted(non_members(_reports(facts), facts))
-    if outside:
-        text = f"Traffic steering does not work on {join_limited(outside, NODES_SHOWN)}: not in the memberlist cluster."
-        findings.append(Finding("LB076", text, JOIN_ADVICE))
+    findings = [failure.finding for failure in failures(facts)]
     return [*findings, *_return_routes(facts)]
 
 
@@ -103,9 +159,7 @@ def not_checked(facts: Facts) -> list[str]:
     if _findings(facts):
         return []
     reasons = []
-    expected = _turned_on(facts) | _without_report(facts)
-    silent = sorted(expected - _reports(facts).keys())
-    if silent:
+    if silent := unreported(facts):
         reasons.append(f"no report from {join_limited(silent, NODES_SHOWN)}")
     nodes_by_doubt: dict[str, list[str]] = defaultdict(list)
     for node, report in _reports(facts).items():

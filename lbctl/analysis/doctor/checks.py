@@ -10,6 +10,7 @@ from lbctl.analysis.doctor import cluster, configuration, processes
 from lbctl.analysis.doctor.framework import Check, CheckResult, run_check
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
+from lbctl.analysis.outages import availability
 from lbctl.facts.model import Facts
 
 CHECKS: Final = (
@@ -97,7 +98,7 @@ CHECKS: Final = (
     Check(
         "processes",
         "traffic steering works on every node",
-        steering.check,
+        availability.with_costs(steering.check),
         title_with_findings="traffic steering is off or limited on some nodes",
         advisory=True,
         unverified=steering.not_checked,
@@ -119,11 +120,18 @@ CHECKS: Final = (
     Check(
         "processes",
         "fast failover can act",
-        fast_failover.check,
+        availability.with_costs(fast_failover.check),
         title="fast failover can act: enough speakers vote, may mark Pods, and reach their peers",
         advisory=True,
     ),
     Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
+    Check(
+        "processes",
+        "Pod IPs and cluster IPs can be redirected",
+        availability.check_redirects,
+        title_with_findings="Pod IPs or cluster IPs cannot be redirected",
+        advisory=True,
+    ),
     Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
     Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
     Check("cluster", "no node is in maintenance", cluster.check_maintenance),
@@ -138,7 +146,7 @@ def run_checks(facts: Facts, *, before: bool = False) -> list[CheckResult]:
 
 
 def installation_findings(facts: Facts) -> list[Finding]:
-    """Return the problems of the daemons, the configuration and the pools, for `lbctl status` and the dashboard."""
+    """Return the problems of the daemons, the configuration, the pools and the features, for `lbctl status` and the dashboard."""
     checks = (
         causes.pod_findings,
         configuration.check_configuration,
@@ -149,6 +157,7 @@ def installation_findings(facts: Facts) -> list[Finding]:
         configuration.check_pools,
         configuration.check_gateways,
         cluster.check_maintenance,
+        availability.warnings,
     )
     findings: list[Finding] = []
     for check in checks:

@@ -1,4 +1,4 @@
-"""Finds out which failover features would work if a node died now. It reuses the checks of `lbctl doctor`."""
+"""Finds out which failover features would work if a node died now. It builds on availability.py, as `lbctl doctor` does."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from lbctl.analysis.daemons import fast_failover, steering
-from lbctl.analysis.daemons.members import non_members
+from lbctl.analysis.daemons import fast_failover
 from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.availability import Availability, Feature, availability
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.facts.model import Facts
 from speaker.decide.failover_scope import Scope
@@ -42,53 +42,32 @@ class Features:
 
 def features_of(facts: Facts) -> Features:
     """Return what the speakers' flags and reports say."""
-    failover_check = fast_failover.check(facts)
-    failover_findings = failover_check if isinstance(failover_check, list) else []
-    by_code = {finding.code: _not_working("fast failover", finding.code) for finding in failover_findings}
-    probes_blocked = by_code.get("LB083")
-    forbidden = by_code.get("LB084")
-    no_majority = None
-    if "LB085" in by_code:
-        no_majority = Weakness("fast failover has no majority (LB085)", "Run working speakers on at least three nodes.")
-
-    failover_off = Weakness("fast failover is off", _INSTALL) if isinstance(failover_check, str) else None
-    steers = isinstance(steering.check(facts), list)
-    steering_off = failover_off or Weakness("traffic steering is off", _INSTALL)
-    no_steering = _avoidance_problem(facts) if steers else steering_off
-    no_avoidance = no_steering or probes_blocked
-    no_pod_redirects = failover_off or no_avoidance or forbidden
+    answer = availability(facts)
+    no_avoidance = _weakness(answer, Feature.EXTERNAL_IP_REDIRECTS)
+    no_marks = _weakness(answer, Feature.MARKS)
+    has_failover = Feature.MARKS in answer.turned_on
     return Features(
-        detection=_detection(facts, failover_off or no_avoidance),
+        detection=_detection(facts, no_avoidance if has_failover else no_marks),
         slow_election=_slow_election(facts),
         no_avoidance=no_avoidance,
-        no_pod_redirects=no_pod_redirects,
-        no_cluster_ip_redirects=no_pod_redirects or no_majority or _cluster_ip_problem(facts),
-        no_marks=failover_off or probes_blocked or forbidden or no_majority,
+        no_pod_redirects=_weakness(answer, Feature.POD_IP_REDIRECTS),
+        no_cluster_ip_redirects=_weakness(answer, Feature.CLUSTER_IP_REDIRECTS),
+        no_marks=no_marks,
         narrow_scope=_narrow_scope(facts),
-        steers=steers,
-        unverified=_unverified(facts, failover_is_known=failover_check is not None),
+        steers=Feature.FORWARDING in answer.turned_on,
+        unverified=_unverified(facts, failover_is_known=fast_failover.check(facts) is not None),
     )
 
 
-def _not_working(feature: str, code: str) -> Weakness:
-    return Weakness(f"{feature} is on but does not work ({code})", _REPAIR)
-
-
-def _avoidance_problem(facts: Facts) -> Weakness | None:
-    reports = facts.sections(lambda status: status.steering)
-    fails = any(report.problem and report.avoidance_problem != "" for report in reports.values())
-    if fails or steering.turned_off(facts) or non_members(reports, facts):
-        return _not_working("traffic steering", "LB076")
-    return None
-
-
-def _cluster_ip_problem(facts: Facts) -> Weakness | None:
-    for node, report in facts.sections(lambda status: status.steering).items():
-        if report.cluster_ip_problem is None:
-            return Weakness(f"the speaker on {node} is too old to redirect cluster IPs", "Upgrade metallb-py.")
-        if report.cluster_ip_problem:
-            remedy = "Let the speakers redirect cluster IPs (docs/development/steering.md#cluster-ips)."
-            return Weakness(f"on {node}, {report.cluster_ip_problem}", remedy)
+def _weakness(answer: Availability, feature: Feature) -> Weakness | None:
+    """Return the first reason why a feature does not work."""
+    if feature not in answer.turned_on:
+        missing = "traffic steering" if Feature.MARKS in answer.turned_on else "fast failover"
+        return Weakness(f"{missing} is off", _INSTALL)
+    for obstacle in answer.obstacles_to(feature):
+        finding = obstacle.finding
+        needs_full_reason = finding.code == "LB076" and not finding.advice
+        return Weakness(f"{obstacle.summary} ({finding.code})", _REPAIR if needs_full_reason else finding.remedy)
     return None
 
 

@@ -49,7 +49,7 @@ class SiteBuilder:
         if "--fast-failover" in flags:
             status["fast_failover"] = {"permitted": True, "unanswered": []}
         if "--traffic-steering" in flags:
-            status["steering"] = STEERING | {"cluster_ip_problem": ""}
+            status["steering"] = dict(STEERING)
         return status
 
     def service(self, name, *, on=None, owner="ReplicaSet", pod=None, namespace="default", address="", **spec):

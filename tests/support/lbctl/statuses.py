@@ -5,7 +5,15 @@ from typing import Any
 NO_ONE: dict[str, Any] = {"announcing": False, "winner": None, "ranking": [], "interfaces": []}
 UP = {"address": "192.0.2.1", "port": 179, "peer_asn": 64513, "up": True, "sent": 2, "wanted": 2, "reason": "", "cause": ""}
 DOWN = {**UP, "up": False, "sent": 2, "reason": "it closed", "cause": "it refuses connections to port 179"}
-STEERING = {"problem": "", "untested": "", "avoided": {}, "steered": [], "skipped": {}, "forwarded": {}}
+STEERING = {
+    "problem": "",
+    "untested": "",
+    "cluster_ip_problem": "",
+    "avoided": {},
+    "steered": [],
+    "skipped": {},
+    "forwarded": {},
+}
 _DAEMON = {
     "tasks": 1,
     "stale_views": {},
