@@ -1,4 +1,4 @@
-"""Reads what a forecast of outages needs beside the facts: the Ingresses and Pods of all namespaces."""
+"""Reads what a forecast of outages needs beside the facts: the routes and Pods of all namespaces."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from lbctl.facts.collect import collect_facts
-from lbctl.facts.model import Facts
+from lbctl.facts.environment import parse_pod
+from lbctl.facts.model import Facts, PodInfo
 from lbctl.output.terminal import report_progress
-from lbctl.routes import read
-from lbctl.routes.model import Ingress, Listed, ListOutcome
+from lbctl.routes import read, traefik
+from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import Pod
@@ -28,6 +29,10 @@ class Applications:
     pods: Mapping[str, Pod] | None = None
     forbidden: tuple[str, ...] = ()
     """The resources that the user may not list in all namespaces."""
+    routing: Routing = field(default_factory=Routing)
+    """The other routes, and their Gateways."""
+    traefik_pods: tuple[PodInfo, ...] | None = None
+    """Their flags say which Traefik serves an IngressRoute. They are read only if there is one."""
 
 
 UNREAD: Final = Applications()
@@ -43,7 +48,7 @@ def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
 
     async def read_applications(client: KubeClient, facts: Facts) -> Facts:
         nonlocal applications
-        report_progress(f"lbctl {options.subcommand}: reading Ingresses and Pods")
+        report_progress(f"lbctl {options.subcommand}: reading routes and Pods")
         applications = await _read(client, options.namespace)
         return facts
 
@@ -52,15 +57,26 @@ def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
 
 
 async def _read(client: KubeClient, namespace: str) -> Applications:
-    ingresses = await read.ingresses(client, namespace)
-    forbidden = (INGRESSES.plural,) if ingresses.outcome is ListOutcome.FORBIDDEN else ()
+    routing = await read.routing(client, namespace)
+    ingresses = routing.ingresses
+    outcomes = {INGRESSES.plural: ingresses.outcome, **routing.unlisted}
+    forbidden = tuple(plural for plural, outcome in outcomes.items() if outcome is ListOutcome.FORBIDDEN)
     try:
         listing = await client.list_all(PODS.reduced(_owners_and_volumes))
     except Forbidden:
-        return Applications(ingresses, None, (*forbidden, PODS.plural))
+        return Applications(ingresses, None, (*forbidden, PODS.plural), routing)
     except KubeError:
-        return Applications(ingresses, None, forbidden)
-    return Applications(ingresses, {pod.key: pod for pod in listing.items}, forbidden)
+        return Applications(ingresses, None, forbidden, routing)
+    traefik_pods = await _traefik_pods(client) if routing.ingress_routes.items else None
+    return Applications(ingresses, {pod.key: pod for pod in listing.items}, forbidden, routing, traefik_pods)
+
+
+async def _traefik_pods(client: KubeClient) -> tuple[PodInfo, ...] | None:
+    try:
+        listing = await client.list_all(PODS.raw().reduced(parse_pod))
+    except KubeError:
+        return None
+    return tuple(filter(traefik.is_traefik, listing.items))
 
 
 def _owners_and_volumes(pod: Pod) -> Pod:

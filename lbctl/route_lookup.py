@@ -16,7 +16,7 @@ from metallb_py.kube.client import KubeClient
 
 
 class Lookup:
-    """Looks up a URL, an Ingress, a Gateway, an HTTPRoute or the routes to a Service.
+    """Looks up a URL, a route, a Gateway or the routes to a Service.
 
     Create it before anything replaces the namespace in the options. `web_requests` is that of pod_ports.read.
     """

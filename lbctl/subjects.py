@@ -24,15 +24,22 @@ class Kind(StrEnum):
     GATEWAY = "gateway"
     HTTP_ROUTE = "httproute"
     URL = "url"
+    INGRESS_ROUTE = "ingressroute"
 
 
-ROUTING_KINDS: Final = {Kind.INGRESS: "Ingress", Kind.GATEWAY: "Gateway", Kind.HTTP_ROUTE: "HTTPRoute"}
+ROUTING_KINDS: Final = {
+    Kind.INGRESS: "Ingress",
+    Kind.GATEWAY: "Gateway",
+    Kind.HTTP_ROUTE: "HTTPRoute",
+    Kind.INGRESS_ROUTE: "IngressRoute",
+}
 _SPELLINGS: Final = {
     **dict.fromkeys(("svc", "service", "services"), Kind.SERVICE),
     **dict.fromkeys(("no", "node", "nodes"), Kind.NODE),
     **dict.fromkeys(("ing", "ingress", "ingresses"), Kind.INGRESS),
     **dict.fromkeys(("gtw", "gateway", "gateways"), Kind.GATEWAY),
     **dict.fromkeys(("httproute", "httproutes"), Kind.HTTP_ROUTE),
+    **dict.fromkeys(("ingressroute", "ingressroutes"), Kind.INGRESS_ROUTE),
 }
 """As in kubectl."""
 
@@ -61,7 +68,9 @@ def parse(word: str, name: str | None) -> Subject:
     """
     if name is not None:
         if word not in _SPELLINGS:
-            raise CommandError(f"cannot explain the kind {quoted(word)}; use svc NAME, or node, ingress, gateway or httproute")
+            raise CommandError(
+                f"cannot explain the kind {quoted(word)}; use svc NAME, or node, ingress, gateway, httproute or ingressroute"
+            )
         return Subject(_SPELLINGS[word], name)
     if "://" in word:
         return Subject(Kind.URL, word)

@@ -122,7 +122,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "service",
         metavar="SUBJECT",
         help="a Service (svc/NAME, svc NAME or NAMESPACE/NAME), an IP, node/NAME, ingress/NAME, gateway/NAME, "
-        "httproute/NAME, a URL, or an error code such as LB012",
+        "httproute/NAME, ingressroute/NAME, a URL, or an error code such as LB012",
     )
     complete_names(subject, "services", codes.CODES)
     name = parser.add_argument("name", help=argparse.SUPPRESS)

@@ -1,4 +1,4 @@
-"""Prints the path of a request, for `lbctl explain` of an Ingress, a Gateway, an HTTPRoute, a URL or a backend."""
+"""Prints the path of a request, for `lbctl explain` of a route, a Gateway, a URL or a backend."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM
 from lbctl.output.formats import format_message
 from lbctl.output.shell import pasteable
 from lbctl.output.terminal import colour_status
-from lbctl.routes.model import Survey
+from lbctl.routes.model import IngressRoute, Survey
 
 EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "PARTIAL": EXIT_OK}
 
@@ -27,6 +27,8 @@ def sentence(survey: Survey, backend: str = "") -> str:
         return f"{backend} is a backend of {some(survey.routes)}, and needs no external IP."
     if survey.url is not None:
         return f"{survey.url} belongs to {some(survey.routes) if survey.routes else 'no known route'}."
+    if survey.routes and isinstance(survey.routes[0], IngressRoute):
+        return f"{survey.routes[0]} has the address of its Traefik."
     sentences = [f"{entry} has {', '.join(entry.addresses) or 'no address'}." for entry in survey.entries]
     return " ".join(sentences) or f"{some(survey.routes)} has no known Gateway."
 

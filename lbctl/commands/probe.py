@@ -83,7 +83,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     subject = parser.add_argument(
         "service",
         metavar="SUBJECT",
-        help="a Service (svc/NAME or NAMESPACE/NAME), an IP, ingress/NAME, httproute/NAME or a URL",
+        help="a Service (svc/NAME or NAMESPACE/NAME), an IP, ingress/NAME, httproute/NAME, ingressroute/NAME or a URL",
     )
     complete_names(subject, "services")
     parser.add_argument(

@@ -69,7 +69,7 @@ def view(facts: Facts, applications: Applications = UNREAD) -> View:
         complete={
             "pools": are_listed(facts),
             "addresses": facts.has_all_services,
-            "outages": predicted is not None and applications.ingresses.complete,
+            "outages": predicted is not None and applications.ingresses.complete and not applications.routing.unlisted,
             "speakers": facts.daemons is not None or bool(facts.speakers),
             "sessions": all_known(facts),
             "moves": facts.events is not None,

@@ -1,16 +1,17 @@
-"""Finds the Services and Pods of the controller behind an Ingress or a Gateway. Pure."""
+"""Finds the Services and Pods of the controller behind an Ingress, a Gateway or an IngressRoute. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
 from controller.gateways.ownership import gateway_of
 from lbctl.facts.model import Facts, PodInfo
 from lbctl.output.shell import pasteable
-from lbctl.routes.model import Gateway, Ingress, Routing
+from lbctl.routes import traefik
+from lbctl.routes.model import Entry, Gateway, Ingress, IngressRoute, Routing
 from metallb_py.kube.objects import Service, ServicePort
 
 WEB_PORTS: Final = frozenset({80, 443})
@@ -61,8 +62,13 @@ class Controller:
         return port in node_ports or any(pod.node == node for pod in self.host_pods)
 
 
-def controller_of(entry: Ingress | Gateway, routing: Routing, facts: Facts) -> Controller:
+def controller_of(entry: Entry, routing: Routing, facts: Facts) -> Controller:
     """Return the controller. No field links a class to a Service, so without an address this takes the only one that fits."""
+    if isinstance(entry, IngressRoute):
+        instances = traefiks_of(entry, routing, facts)
+        by_key = {service.key: service for instance in instances for service in instance.services}
+        all_pods = None if instances[0].pods is None else tuple(pod for instance in instances for pod in instance.pods or ())
+        return Controller(tuple(by_key.values()), all_pods, "traefik")
     product = _product(entry, routing)
     services = published_services(entry, facts) or _linked_services(entry, routing, facts)
     if not services:
@@ -79,6 +85,60 @@ def controller_of(entry: Ingress | Gateway, routing: Routing, facts: Facts) -> C
     elif routing.class_of(entry) is None:
         product = ""
     return Controller(tuple(services), tuple(pods), product)
+
+
+def traefiks_of(route: IngressRoute, routing: Routing, facts: Facts) -> list[Controller]:
+    """Return the installations of Traefik that serve an IngressRoute, or else all. There is at least one, which may be empty."""
+    instances = traefiks(facts)
+    if not instances:
+        pods_are_known = facts.environment is not None and facts.environment.pods is not None
+        return [
+            Controller(tuple(_services_by_name("traefik", route, routing, facts)), () if pods_are_known else None, "traefik")
+        ]
+    serving = [instance for instance in instances if traefik.Settings(instance.pods).obstacle(route) is None]
+    narrowed = []
+    for instance in serving or instances:
+        exposing = {service.key: service for service, _, _ in entrances(route, instance, facts)}
+        narrowed.append(replace(instance, services=tuple(exposing.values()) or instance.services))
+    return narrowed
+
+
+@lru_cache(maxsize=2)
+def traefiks(facts: Facts) -> Sequence[Controller]:
+    """Return the installations of Traefik whose Pods are known. One has the same Services and flags in all its Pods."""
+    installations: dict[object, tuple[list[Service], list[PodInfo]]] = {}
+    for pod in filter(traefik.is_traefik, (facts.environment and facts.environment.pods) or ()):
+        selecting = [service for service in facts.visible_services if _selects(service, pod) and tcp_ports(service)]
+        balanced = [service for service in selecting if service.spec.type == "LoadBalancer"]
+        services = balanced or [service for service in selecting if tcp_ports(service) & WEB_PORTS]
+        if services or pod.host_network or pod.ports & WEB_PORTS:
+            identity = (pod.namespace, pod.arguments, *(service.key for service in services))
+            installations.setdefault(identity, (services, []))[1].append(pod)
+    return [Controller(tuple(services), tuple(pods), "traefik") for services, pods in installations.values()]
+
+
+def entrances(route: Ingress | IngressRoute, controller: Controller, facts: Facts) -> list[tuple[Service, int, str]]:
+    """Return each Service and port that is known to lead to one of a route's entry points in Traefik, with its name."""
+    settings = traefik.Settings(controller.pods)
+    wanted = settings.entry_points_of(route)
+    leading = []
+    for service in controller.services:
+        for port in sorted(tcp_ports(service)):
+            entry_point = settings.entry_point_at(pod_ports_behind(port, [service], facts))
+            if entry_point in wanted:
+                leading.append((service, port, entry_point))
+    return leading
+
+
+def pod_ports_behind(number: int, services: Sequence[Service], facts: Facts) -> set[int]:
+    """Return the ports of the Pods behind a TCP port of some Services."""
+    behind = set()
+    for service in services:
+        for port in service.spec.ports or ():
+            if port.port == number and port.protocol == "TCP":
+                declared = {port.target_port or port.port} if isinstance(port.target_port, int) else set()
+                behind |= target_ports(service, port, facts) or declared
+    return behind
 
 
 def _product(entry: Ingress | Gateway, routing: Routing) -> str:
@@ -110,7 +170,7 @@ def _linked_services(entry: Ingress | Gateway, routing: Routing, facts: Facts) -
     return list(services.values()) if len(services) == 1 else []
 
 
-def _services_by_name(product: str, entry: Ingress | Gateway, routing: Routing, facts: Facts) -> list[Service]:
+def _services_by_name(product: str, entry: Entry, routing: Routing, facts: Facts) -> list[Service]:
     if isinstance(entry, Gateway) and product != "traefik":  # The others create a Service for each Gateway.
         return []
     known = routing.class_of(entry)
@@ -133,11 +193,14 @@ def _services_by_name(product: str, entry: Ingress | Gateway, routing: Routing, 
 
 def pods_of(service: Service, facts: Facts) -> list[PodInfo]:
     """Return the known Pods that a Service selects."""
-    selector = service.spec.selector
-    if not selector or facts.environment is None:
+    if facts.environment is None:
         return []
-    neighbors = [pod for pod in facts.environment.pods or () if pod.namespace == service.metadata.namespace]
-    return [pod for pod in neighbors if selector.items() <= pod.labels.items()]
+    return [pod for pod in facts.environment.pods or () if _selects(service, pod)]
+
+
+def _selects(service: Service, pod: PodInfo) -> bool:
+    selector = service.spec.selector or {}
+    return bool(selector) and pod.namespace == service.metadata.namespace and selector.items() <= pod.labels.items()
 
 
 def target_ports(service: Service, port: ServicePort, facts: Facts) -> set[int]:
@@ -157,13 +220,13 @@ def services_at(address: str, facts: Facts) -> Sequence[Service]:
     return _services_by_address(facts).get(address, ())
 
 
-def reported_services(entry: Ingress | Gateway, facts: Facts) -> list[str]:
+def reported_services(entry: Entry, facts: Facts) -> list[str]:
     """Return the Services at a published address that the user may not read, but that a daemon names."""
     keys = {key for address in entry.addresses for key in facts.reported_at(address)}
     return sorted(key for key in keys if not facts.has_read("services", key))
 
 
-def published_services(entry: Ingress | Gateway, facts: Facts) -> list[Service]:
+def published_services(entry: Entry, facts: Facts) -> list[Service]:
     """Return the Services that have an address of an Ingress or Gateway. On a shared IP, those with its ports count."""
     services = {service.key: service for address in entry.addresses for service in services_at(address, facts)}
     ports = set(WEB_PORTS)

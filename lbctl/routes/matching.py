@@ -7,7 +7,19 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from lbctl.routes.model import Gateway, HTTPRoute, Ingress, Listener, Parent, PathMatch, Route, Routing, Rule
+from lbctl.routes.model import (
+    Entry,
+    Gateway,
+    HTTPRoute,
+    Ingress,
+    IngressRoute,
+    Listener,
+    Parent,
+    PathMatch,
+    Route,
+    Routing,
+    Rule,
+)
 from lbctl.routes.url import Url
 
 _PATTERN_START: Final = re.compile(r".[?{]|/?\*|\.[*+]|[(\[\\$+]")
@@ -77,9 +89,9 @@ def takes(listener: Listener, url: Url) -> bool:
     return listener.protocol.lower() == url.scheme and host_matches(listener.host, url.host, any_depth=True)
 
 
-def entries_of(route: Route, routing: Routing) -> list[Ingress | Gateway]:
-    """Return the objects that have a route's addresses: an Ingress itself, or the Gateways of an HTTPRoute."""
-    if isinstance(route, Ingress):
+def entries_of(route: Route, routing: Routing) -> list[Entry]:
+    """Return the objects that lead to a route's controller: the Gateways of an HTTPRoute, or else the route itself."""
+    if isinstance(route, Ingress | IngressRoute):
         return [route]
     assert isinstance(route, HTTPRoute)
     gateways = (routing.gateway(parent) for parent in route.parents)
@@ -100,7 +112,7 @@ def rules_for_host(host: str, routing: Routing) -> Iterator[tuple[Route, Rule]]:
         for rule in route.rules:
             patterns = inherited if inherited and not rule.host else {rule.host}
             for pattern in sorted(patterns):
-                if host_matches(pattern, host, any_depth=isinstance(route, HTTPRoute)):
+                if host_matches(pattern, host, any_depth=not isinstance(route, Ingress)):
                     yield route, replace(rule, host=pattern)
 
 

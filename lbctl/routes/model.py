@@ -1,11 +1,11 @@
-"""Ingresses, HTTPRoutes, Gateways and their classes, reduced to what decides the way of a request."""
+"""Ingresses, HTTPRoutes, IngressRoutes, Gateways and their classes, reduced to what decides the way of a request."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, TypeAlias, TypeVar
 
 from config.model import Selector
 from lbctl.routes.url import Url
@@ -49,6 +49,12 @@ class Rule:
     needs: tuple[str, ...] = ()
     """What a request must also have, such as "header cookie", "query parameter id" or "method POST"."""
     has_filters: bool = False
+    unknown: tuple[str, ...] = ()
+    """The conditions that lbctl does not evaluate, such as "ClientIP"."""
+    priority: int = 0
+    """Traefik's priority of an IngressRoute's rule. In an HTTPRoute it counts down to 1 for the last rule."""
+    specificity: int = 0
+    """In an HTTPRoute, 1000 for a match on the method, 100 for each header, and 10 for each query parameter."""
 
     def __str__(self) -> str:
         return "any other request" if self.match is PathMatch.DEFAULT else f"{self.host or '*'}{self.path}"
@@ -81,7 +87,7 @@ class Named:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Route(Named):
-    """What Ingresses and HTTPRoutes have in common."""
+    """What all kinds of route have in common."""
 
     rules: tuple[Rule, ...] = ()
 
@@ -117,6 +123,34 @@ class Ingress(Route):
     def wanted_class(self) -> str:
         """The class that its spec or the legacy annotation names."""
         return self.class_name or self.annotations.get(CLASS_ANNOTATION, "")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class IngressRoute(Route):
+    """Traefik's IngressRoute. `middlewares` are the keys of the Middlewares that its rules name."""
+
+    class_name: str = ""
+    entry_points: tuple[str, ...] = ()
+    has_tls: bool = False
+    certificates: tuple[Certificate, ...] = ()
+    middlewares: tuple[str, ...] = ()
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """None, because it has no status."""
+        return ()
+
+
+@dataclass(frozen=True, slots=True)
+class OtherRoute:
+    """A route of a kind that lbctl does not follow. `hosts` are the words in its spec that look like host names."""
+
+    kind: str
+    key: str
+    hosts: frozenset[str] = frozenset()
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.key}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +193,10 @@ class Gateway(Named):
     addresses: tuple[str, ...]
     listeners: tuple[Listener, ...]
     conditions: tuple[Condition, ...]
+
+
+Entry: TypeAlias = Ingress | Gateway | IngressRoute
+"""An object that a controller serves directly."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,11 +244,15 @@ class Routing:
     http_routes: Listed[HTTPRoute] = field(default_factory=Listed)
     gateways: Listed[Gateway] = field(default_factory=Listed)
     gateway_classes: Listed[ControllerClass] = field(default_factory=Listed)
+    ingress_routes: Listed[IngressRoute] = field(default_factory=lambda: Listed(outcome=ListOutcome.COMPLETE))
+    other_routes: tuple[OtherRoute, ...] = ()
+    unlisted: Mapping[str, ListOutcome] = field(default_factory=dict)
+    """The custom resources for routes and Gateways that could not be listed in all namespaces, by their plural."""
 
     @property
     def routes(self) -> tuple[Route, ...]:
-        """The Ingresses and HTTPRoutes."""
-        return (*self.ingresses, *self.http_routes)
+        """The Ingresses, HTTPRoutes and IngressRoutes."""
+        return (*self.ingresses, *self.http_routes, *self.ingress_routes)
 
     def gateway(self, parent: Parent) -> Gateway | None:
         """Return the Gateway that a route asks for."""
@@ -218,8 +260,10 @@ class Routing:
             return None
         return next((gateway for gateway in self.gateways if gateway.key == parent.key), None)
 
-    def class_of(self, entry: Ingress | Gateway) -> ControllerClass | None:
+    def class_of(self, entry: Entry) -> ControllerClass | None:
         """Return the class that an object names, or else the default IngressClass."""
+        if isinstance(entry, IngressRoute):
+            return None
         if isinstance(entry, Gateway):
             classes = [known for known in self.gateway_classes if known.name == entry.class_name]
         elif entry.wanted_class:
@@ -234,7 +278,7 @@ class Survey:
     """The objects on the path of the requests that the user asks about. `routes` have only the rules that take those."""
 
     routing: Routing = field(default_factory=Routing)
-    entries: tuple[Ingress | Gateway, ...] = ()
+    entries: tuple[Entry, ...] = ()
     routes: tuple[Route, ...] = ()
     all_listeners: bool = False
     """Whether it is about a whole Gateway."""
@@ -247,3 +291,7 @@ class Survey:
     grants: Listed[RawObject] = field(default_factory=Listed)
     middlewares: frozenset[str] | None = None
     """The keys of Traefik's Middlewares."""
+    doubts: tuple[str, ...] = ()
+    """Why the controller may choose another rule for the URL."""
+    misses_entry_point: bool = False
+    """Whether the URL is known to lead to no entry point of Traefik that serves the route."""

@@ -1,21 +1,26 @@
-"""Turns the API's Ingresses, HTTPRoutes, Gateways and classes into those of model.py. Pure."""
+"""Turns the API's Ingresses, other routes, Gateways and classes into those of model.py. Pure."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
 from config.model import Requirement, Selector
 from lbctl.documents.trees import at, objects_at
+from lbctl.routes import traefik_rules
 from lbctl.routes.model import (
+    CLASS_ANNOTATION,
     Backend,
     Certificate,
     ControllerClass,
     Gateway,
     HTTPRoute,
     Ingress,
+    IngressRoute,
     Listener,
+    OtherRoute,
     Parent,
     PathMatch,
     Rule,
@@ -87,13 +92,21 @@ def _parent(reference: Tree, namespace: str) -> Parent:
 
 def _route_rules(raw: RawObject) -> Iterator[Rule]:
     hosts = at(raw.document, "spec.hostnames", list[str]()) or [""]
-    for rule in objects_at(raw.document, "spec.rules"):
+    rules = objects_at(raw.document, "spec.rules")
+    for position, rule in enumerate(rules):
+        priority = len(rules) - position
         backends = tuple(_route_backends(rule, raw.metadata.namespace))
         for match in objects_at(rule, "matches") or [{}]:
             how = _MATCHES.get(at(match, "path.type", "PathPrefix"), PathMatch.PATTERN)
             needs = tuple(_needs(match))
+            path = at(match, "path.value", "/")
+            has_filters = bool(rule.get("filters"))
             for host in hosts:
-                yield Rule(host, at(match, "path.value", "/"), how, backends, needs, bool(rule.get("filters")))
+                yield Rule(host, path, how, backends, needs, has_filters, priority=priority, specificity=_specificity(match))
+
+
+def _specificity(match: Tree) -> int:
+    return 1000 * ("method" in match) + 100 * len(objects_at(match, "headers")) + 10 * len(objects_at(match, "queryParams"))
 
 
 def _needs(match: Tree) -> Iterator[str]:
@@ -114,6 +127,50 @@ def _route_backends(rule: Tree, namespace: str) -> Iterator[Backend]:
             kind += f".{group}"
         if at(reference, "weight", 1) > 0:
             yield Backend(_key(reference, namespace), at(reference, "port", 0), kind)
+
+
+def ingress_route(raw: RawObject) -> IngressRoute:
+    """Parse an IngressRoute."""
+    namespace = raw.metadata.namespace
+    annotations = raw.metadata.annotations or {}
+    routes = objects_at(raw.document, "spec.routes")
+    references = [reference for route in routes for reference in objects_at(route, "middlewares")]
+    secret = at(raw.document, "spec.tls.secretName", "")
+    return IngressRoute(
+        key=raw.key,
+        rules=tuple(rule for route in routes for rule in _traefik_rules(route, raw)),
+        class_name=at(raw.document, "spec.ingressClassName", "") or annotations.get(CLASS_ANNOTATION, ""),
+        entry_points=tuple(at(raw.document, "spec.entryPoints", list[str]())),
+        has_tls=at(raw.document, "spec", dict[str, Any]()).get("tls") is not None,
+        certificates=(Certificate((), f"{namespace}/{secret}"),) if secret else (),
+        middlewares=tuple(_key(reference, namespace) for reference in references if "@" not in at(reference, "name", "")),
+    )
+
+
+def _traefik_rules(route: Tree, raw: RawObject) -> Iterator[Rule]:
+    backends = []
+    for service in objects_at(route, "services"):
+        port = at(service, "port", 0) or at(service, "port", "")
+        if at(service, "weight", 1) > 0:
+            backends.append(Backend(_key(service, raw.metadata.namespace), port, at(service, "kind", "Service")))
+    # In multi-layer routing, a route without Services passes requests on to those that name it as their parent.
+    is_layered = not backends or bool(objects_at(raw.document, "spec.parentRefs"))
+    match = at(route, "match", "")
+    priority = at(route, "priority", 0) or len(match.encode())
+    for rule in traefik_rules.alternatives(match):
+        unknown = (*rule.unknown, "parentRefs") if is_layered else rule.unknown
+        yield replace(rule, backends=tuple(backends), has_filters=is_layered, unknown=unknown, priority=priority)
+
+
+def other_route(kind: str, raw: RawObject) -> OtherRoute | None:
+    """Parse a route of a kind that is not followed; None if it only serves a mesh."""
+    spec = at(raw.document, "spec", dict[str, Any]())
+    parent_kinds = {at(parent, "kind", "Gateway") for parent in objects_at(spec, "parentRefs")}
+    is_istio = at(raw.document, "apiVersion", "").startswith("networking.istio.io/")
+    if parent_kinds == {"Service"} or (is_istio and set(at(spec, "gateways", list[str]())) <= {"mesh"}):
+        return None
+    words = re.findall(r"[\w*.-]+", str(spec))
+    return OtherRoute(kind, raw.key, frozenset(word for word in words if "." in word))
 
 
 def gateway(raw: RawObject) -> Gateway:

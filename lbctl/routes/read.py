@@ -1,13 +1,17 @@
-"""Reads Ingresses, HTTPRoutes, Gateways and their classes, as far as the user may."""
+"""Reads Ingresses, other routes, Gateways and their classes, as far as the user may."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import GROUP
+from lbctl.documents.trees import at, objects_at
 from lbctl.options import CommandError
 from lbctl.routes import parse
 from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing
@@ -15,10 +19,28 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import INGRESS_CLASSES, INGRESSES, Resource
+from metallb_py.kube.transport import CALL_LIMIT_S, Request
 
 T = TypeVar("T")
 HTTP_ROUTES: Final = Resource(GROUP, "v1", "httproutes", "HTTPRoute", RawObject)
 GATEWAY_CLASSES: Final = Resource(GROUP, "v1", "gatewayclasses", "GatewayClass", RawObject, namespaced=False)
+TRAEFIK_GROUPS: Final = ("traefik.io", "traefik.containo.us")
+INGRESS_ROUTES: Final = tuple(
+    Resource(group, "v1alpha1", "ingressroutes", "IngressRoute", RawObject) for group in TRAEFIK_GROUPS
+)
+OTHER_ROUTES: Final = {
+    GROUP: ("grpcroutes", "tcproutes", "tlsroutes", "udproutes"),
+    **dict.fromkeys(TRAEFIK_GROUPS, ("ingressroutetcps", "ingressrouteudps")),
+    "apisix.apache.org": ("apisixroutes",),
+    "configuration.konghq.com": ("tcpingresses", "udpingresses"),
+    "gateway.solo.io": ("virtualservices",),
+    "getambassador.io": ("mappings", "tcpmappings"),
+    "k8s.nginx.org": ("transportservers", "virtualservers"),
+    "networking.istio.io": ("virtualservices",),
+    "projectcontour.io": ("httpproxies",),
+    "route.openshift.io": ("routes",),
+}
+"""The routes that lbctl names but does not follow, by API group."""
 
 
 async def named(client: KubeClient, resource: Resource[RawObject], namespace: str, name: str) -> RawObject | None:
@@ -33,6 +55,18 @@ async def named(client: KubeClient, resource: Resource[RawObject], namespace: st
         return None
     except KubeError as error:
         raise CommandError(f"cannot read {resource.kind} {namespace}/{name}: {error.message}") from error
+
+
+async def named_in_any(
+    client: KubeClient, resources: Sequence[Resource[RawObject]], namespace: str, name: str
+) -> RawObject | None:
+    """Like named(), for a kind that has had several API groups. Only an error in the first, which is today's, is raised."""
+    current, *former = resources
+    raw = await named(client, current, namespace, name)
+    for resource in former:
+        with suppress(CommandError):
+            raw = raw or await named(client, resource, namespace, name)
+    return raw
 
 
 async def listed(
@@ -63,14 +97,57 @@ async def ingresses(client: KubeClient, namespace: str) -> Listed[Ingress]:
 
 async def routing(client: KubeClient, namespace: str) -> Routing:
     """Return all objects that route requests, or else those in one namespace."""
-    lists = await asyncio.gather(
+    unlisted = {}
+    try:
+        served = await _served(client)
+    except (KubeError, ValueError):
+        served = [HTTP_ROUTES, GATEWAYS, GATEWAY_CLASSES, *INGRESS_ROUTES]
+        unlisted["other kinds of route"] = ListOutcome.UNKNOWN
+
+    async def custom(plural: str, groups: tuple[str, ...], reduce: Callable[[RawObject], T]) -> Listed[T]:
+        items: list[T] = []
+        for resource in served:
+            if resource.plural == plural and resource.group in groups:
+                listing = await listed(client, resource, reduce, namespace)
+                items += listing
+                if not listing.complete:
+                    unlisted[plural] = listing.outcome
+        return Listed(tuple(items), unlisted.get(plural, ListOutcome.COMPLETE))
+
+    followed = await asyncio.gather(
         ingresses(client, namespace),
         listed(client, INGRESS_CLASSES, parse.controller_class, namespace),
-        listed(client, HTTP_ROUTES, parse.http_route, namespace),
-        listed(client, GATEWAYS, parse.gateway, namespace),
-        listed(client, GATEWAY_CLASSES, parse.controller_class, namespace),
+        custom(HTTP_ROUTES.plural, (GROUP,), parse.http_route),
+        custom(GATEWAYS.plural, (GROUP,), parse.gateway),
+        custom(GATEWAY_CLASSES.plural, (GROUP,), parse.controller_class),
+        custom(INGRESS_ROUTES[0].plural, TRAEFIK_GROUPS, parse.ingress_route),
     )
-    return Routing(*lists)
+    kinds = [resource for resource in served if resource.plural in OTHER_ROUTES[resource.group]]
+    others = await asyncio.gather(
+        *(custom(kind.plural, (kind.group,), partial(parse.other_route, kind.kind)) for kind in kinds)
+    )
+    unlisted.pop(GATEWAY_CLASSES.plural, None)
+    other_routes = tuple(route for listing in others for route in listing if route is not None)
+    return Routing(*followed, other_routes, dict(sorted(unlisted.items())))
+
+
+async def _served(client: KubeClient) -> list[Resource[RawObject]]:
+    """Return the kinds in the API groups of routes. Without discovery, a kind that is not installed may look forbidden."""
+
+    async def discover(path: str) -> object:
+        return json.loads(await client.call(Request("GET", path), CALL_LIMIT_S))
+
+    versions = []
+    for group in objects_at(await discover("/apis"), "groups"):
+        if group["name"] in OTHER_ROUTES:
+            versions += [(group["name"], version["version"]) for version in objects_at(group, "versions")]
+    documents = await asyncio.gather(*(discover(f"/apis/{name}/{version}") for name, version in versions))
+    resources: dict[tuple[str, str], Resource[RawObject]] = {}
+    for (name, version), document in zip(versions, documents, strict=True):  # The preferred version comes first.
+        for entry in objects_at(document, "resources"):
+            resource = Resource(name, version, entry["name"], entry["kind"], RawObject, at(entry, "namespaced", True))
+            resources.setdefault((name, resource.plural), resource)
+    return list(resources.values())
 
 
 async def ingress_addresses(client: KubeClient, namespace: str, name: str) -> list[str] | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -12,7 +12,7 @@ from controller.gateways.ownership import GROUP
 from lbctl.facts import api, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
 from lbctl.routes import matching, parse, read
-from lbctl.routes.model import Gateway, Ingress, Route, Routing, Survey
+from lbctl.routes.model import Gateway, Ingress, IngressRoute, Route, Routing, Survey
 from lbctl.routes.url import Url
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
@@ -22,24 +22,23 @@ from metallb_py.kube.resources import INGRESSES, NETWORK_POLICIES, SECRETS, Reso
 BACKENDS_MAX: Final = 10
 """For how many backends the Pods are tried."""
 REFERENCE_GRANTS: Final = Resource(GROUP, "v1beta1", "referencegrants", "ReferenceGrant", RawObject)
-MIDDLEWARES: Final = tuple(
-    Resource(group, "v1alpha1", "middlewares", "Middleware", RawObject) for group in ("traefik.io", "traefik.containo.us")
-)
-_KINDS: Final[Mapping[str, tuple[Resource[RawObject], Callable[[RawObject], Route | Gateway]]]] = {
-    "Ingress": (INGRESSES, parse.ingress),
-    "Gateway": (GATEWAYS, parse.gateway),
-    "HTTPRoute": (read.HTTP_ROUTES, parse.http_route),
+MIDDLEWARES: Final = tuple(Resource(group, "v1alpha1", "middlewares", "Middleware", RawObject) for group in read.TRAEFIK_GROUPS)
+_KINDS: Final[Mapping[str, tuple[Sequence[Resource[RawObject]], Callable[[RawObject], Route | Gateway]]]] = {
+    "Ingress": ((INGRESSES,), parse.ingress),
+    "Gateway": ((GATEWAYS,), parse.gateway),
+    "HTTPRoute": ((read.HTTP_ROUTES,), parse.http_route),
+    "IngressRoute": (read.INGRESS_ROUTES, parse.ingress_route),
 }
 
 
 async def of_object(client: KubeClient, kind: str, namespace: str, name: str) -> Survey | None:
-    """Return the survey of an Ingress, a Gateway or an HTTPRoute; None if it does not exist.
+    """Return the survey of a route or a Gateway; None if it does not exist.
 
     Raises:
         CommandError: it could not be read.
     """
-    resource, reduce = _KINDS[kind]
-    raw = await read.named(client, resource, namespace, name)
+    resources, reduce = _KINDS[kind]
+    raw = await read.named_in_any(client, resources, namespace, name)
     if raw is None:
         return None
     subject = reduce(raw)
@@ -77,7 +76,7 @@ def of_routes(routing: Routing, *routes: Route) -> Survey:
 
 async def with_references(client: KubeClient, survey: Survey, namespace: str) -> Survey:
     """Return the survey with the objects that can keep a request from a backend."""
-    ingresses = [route for route in survey.routes if isinstance(route, Ingress)]
+    ingresses = [route for route in survey.routes if isinstance(route, Ingress | IngressRoute)]
     secret_keys = {certificate.secret for ingress in ingresses for certificate in ingress.certificates}
     secrets = {key: await _secret_exists(client, key) for key in sorted(secret_keys - {""})}
     policies, grants, *middlewares = await asyncio.gather(

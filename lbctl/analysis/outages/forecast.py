@@ -1,4 +1,4 @@
-"""Forecasts the outage of each LoadBalancer Service, each Ingress and the cluster's DNS, for one node or for the worst."""
+"""Forecasts the outage of each LoadBalancer Service, each route and the cluster's DNS, for one node or for the worst."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from config.model import NodeName, ServiceKey
 from config.text import join_limited
 from lbctl.analysis.outages.limits import NO_OUTAGE, Cause, Outage
 from lbctl.analysis.outages.node_loss import NodeLoss
+from lbctl.analysis.outages.routes import route_paths
 from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
 from lbctl.analysis.planners.bgp_routes import errors
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
 from lbctl.applications import Applications
 from lbctl.facts.model import Facts
-from lbctl.routes.controllers import published_services
 
 NODES_SHOWN: Final = 3
 _BLIND_SPOT: Final = "lbctl cannot see an application's other dependencies, such as a database or storage."
@@ -28,6 +28,8 @@ class Kind(StrEnum):
     """What a forecast is about."""
 
     INGRESS = "Ingress"
+    HTTP_ROUTE = "HTTPRoute"
+    INGRESS_ROUTE = "IngressRoute"
     SERVICE = "Service"
     DNS = "ClusterDNS"
 
@@ -36,13 +38,14 @@ class Subject(NamedTuple):
     """An object whose clients may see an outage."""
 
     namespace: str
-    kind: Kind
+    kind: str
+    """A Kind, or that of a route which lbctl does not follow."""
     name: str
 
     def __str__(self) -> str:
         if self.kind is Kind.DNS:
             return "cluster DNS"
-        return f"svc/{self.name}" if self.kind is Kind.SERVICE else f"ingress/{self.name}"
+        return f"svc/{self.name}" if self.kind is Kind.SERVICE else f"{self.kind.lower()}/{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,17 +142,16 @@ def forecast(
         return None
     site = Site(facts, applications.pods or {})
     takeovers = Takeovers(facts, site.world)
-    controllers = {}
-    for ingress in applications.ingresses:
-        published = (ServiceKey(service.key) for service in published_services(ingress, facts))
-        controllers[ingress.key] = [key for key in published if key in site.world.services]
+    paths = list(route_paths(facts, applications, site.world.services))
 
     def losses(lost: NodeLoss) -> Iterator[tuple[Subject, Loss]]:
         for key in site.world.services:
             yield _subject(Kind.SERVICE, key), _loss(lost, lost.of_service(key), [key])
-        for ingress in applications.ingresses:
-            entries = controllers[ingress.key]
-            yield _subject(Kind.INGRESS, ingress.key), _loss(lost, lost.of_ingress(ingress, entries), entries)
+        for path in paths:
+            causes = list(path.gaps)
+            if path.route is not None:
+                causes += lost.of_ingress(path.route, path.controllers)
+            yield _subject(path.kind, path.key), _loss(lost, causes, path.controllers)
         for key in site.dns:
             yield _subject(Kind.DNS, key), _loss(lost, lost.of_cluster_ip(key), [])
 
@@ -166,9 +168,9 @@ def forecast(
     return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps)
 
 
-def _subject(kind: Kind, key: str) -> Subject:
+def _subject(kind: str, key: str) -> Subject:
     namespace, _, name = key.partition("/")
-    return Subject(namespace, kind, name)
+    return Subject(namespace, Kind(kind) if kind in set(Kind) else kind, name)
 
 
 def _loss(lost: NodeLoss, causes: Iterable[Cause], entries: Iterable[ServiceKey]) -> Loss:
@@ -181,6 +183,8 @@ def _loss(lost: NodeLoss, causes: Iterable[Cause], entries: Iterable[ServiceKey]
 def _gaps(facts: Facts, applications: Applications) -> Iterator[str]:
     if not applications.ingresses.complete:
         yield "the Ingresses of all namespaces could not be listed"
+    for plural in applications.routing.unlisted:
+        yield f"the {plural} of all namespaces could not be listed"
     if applications.pods is None:
         yield "the Pods of all namespaces could not be listed, so all count as stateful"
     for problem in errors(compiled(facts).problems):

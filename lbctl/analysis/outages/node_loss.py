@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from config.model import NodeName, ServiceKey
 from lbctl.analysis.outages import limits
@@ -10,10 +11,16 @@ from lbctl.analysis.outages.dead_pods import DeadPods
 from lbctl.analysis.outages.limits import Cause
 from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
-from lbctl.routes.model import Backend, Ingress
+from lbctl.routes.model import Backend, Route
 from speaker.decide import sharing
 from speaker.decide.world import Service, TrafficPolicy
 from speaker.lost_pods import DNS_PORT
+
+_EXPLAIN: Final = {
+    "Ingress": "Run `lbctl explain ingress/NAME`.",
+    "HTTPRoute": "Run `lbctl explain httproute/NAME`.",
+    "IngressRoute": "Run `lbctl explain ingressroute/NAME`.",
+}
 
 
 class NodeLoss:
@@ -44,17 +51,17 @@ class NodeLoss:
             causes += self._of_forwarding(service)
         return causes
 
-    def of_ingress(self, ingress: Ingress, controllers: Sequence[ServiceKey]) -> list[Cause]:
-        """Return the causes for the clients of an Ingress, given the Services of its controller."""
+    def of_ingress(self, ingress: Route, controllers: Sequence[ServiceKey]) -> list[Cause]:
+        """Return the causes for the clients of an Ingress or another route, given the Services of its controller."""
+        remedy = _EXPLAIN[ingress.kind]
         if not controllers:
-            remedy = "Run `lbctl explain ingress/NAME`."
             return [Cause(limits.UNKNOWN, "it has no IP of this installation", remedy)]
         causes = []
         for controller in controllers:
             causes += self.of_service(controller)
             for backend in ingress.backends:
                 if backend.kind == "Service":
-                    causes += self._of_backend(backend, controller)
+                    causes += self._of_backend(backend, controller, remedy)
         return causes
 
     def of_cluster_ip(self, key: ServiceKey) -> list[Cause]:
@@ -66,7 +73,7 @@ class NodeLoss:
             return []
         return self._pods.of_last_pods(key) or self._pods.by_cluster_ip(key)
 
-    def _of_backend(self, backend: Backend, controller: ServiceKey) -> list[Cause]:
+    def _of_backend(self, backend: Backend, controller: ServiceKey, remedy: str) -> list[Cause]:
         key = ServiceKey(backend.key)
         service = self._site.services.get(key)
         if service is not None and service.spec.type == "ExternalName":
@@ -74,7 +81,7 @@ class NodeLoss:
         ports = () if service is None else service.spec.ports
         names = [port.name for port in ports or () if backend.port in {port.port, port.name} and port.protocol == "TCP"]
         if not names or not self._site.ready[key]:
-            return [Cause(limits.UNKNOWN, f"the backend {backend} leads to no Pod now", "Run `lbctl explain ingress/NAME`.")]
+            return [Cause(limits.UNKNOWN, f"the backend {backend} leads to no Pod now", remedy)]
         if key not in self._pods.services:
             return []
         return self._pods.of_last_pods(key) or self._pods.by_pod_ip(key, names[0], controller)

@@ -15,7 +15,8 @@ from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.documents.trees import at, objects_at
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import Controller, ports_to
-from lbctl.routes.model import Backend, Ingress, Route, Survey
+from lbctl.routes.model import Backend, HTTPRoute, Ingress, IngressRoute, Route, Survey
+from lbctl.routes.traefik import CRD_PROVIDER, Settings
 from metallb_py.kube.objects import Service, ServicePort
 
 SERVICE: Final = "Service"
@@ -37,8 +38,11 @@ def follow(backend: Backend, route: Route, controllers: Sequence[Controller], su
     if service is None:
         yield _missing(backend, route, facts)
         return
-    if service.metadata.namespace != route.namespace:
+    if isinstance(route, HTTPRoute) and service.metadata.namespace != route.namespace:
         yield _grant(service, route, survey)
+    if isinstance(route, IngressRoute) and (obstacle := Settings(controllers[0].pods).backend_obstacle(route, service)):
+        yield failed(SERVICE, "LB206", *obstacle)
+        return
     if service.spec.type == "ExternalName":
         yield _external_name(route, controllers)
         return
@@ -93,6 +97,8 @@ def _missing(backend: Backend, route: Route, facts: Facts) -> Hop:
         advice = "If that one is meant, give the backendRef its namespace, and create a ReferenceGrant there."
         if isinstance(route, Ingress):
             advice = "An Ingress reaches only Services in its own namespace. Move it there, or create the Service here."
+        elif isinstance(route, IngressRoute):
+            advice = f"If that one is meant, give it its namespace. Traefik then needs --{CRD_PROVIDER}.allowCrossNamespace."
     return failed(SERVICE, "LB204", text, advice)
 
 

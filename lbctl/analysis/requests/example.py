@@ -8,8 +8,9 @@ from typing import Final
 from lbctl.analysis.requests.gateways import used_listeners
 from lbctl.facts.model import Facts
 from lbctl.routes import matching
-from lbctl.routes.controllers import WEB_PORTS, controller_of, ports_to, tcp_ports
-from lbctl.routes.model import Gateway, Ingress, Rule, Survey
+from lbctl.routes.controllers import WEB_PORTS, Controller, controller_of, entrances, ports_to, tcp_ports
+from lbctl.routes.model import Entry, Ingress, IngressRoute, Rule, Survey
+from lbctl.routes.traefik import Settings
 from lbctl.routes.url import DEFAULT_PORTS, Url
 from metallb_py.kube.objects import Service
 
@@ -17,12 +18,14 @@ WILDCARD_LABEL: Final = "lbctl-probe"
 """Replaces the * of a host. No client uses that name, so it need not resolve."""
 
 
-def url_for(entry: Ingress | Gateway, rule: Rule, survey: Survey, facts: Facts) -> Url | None:
+def url_for(entry: Entry, rule: Rule, survey: Survey, facts: Facts) -> Url | None:
     """Return a URL for a rule, with HTTPS if that is set up; None without a listener, or without a host or an address."""
     controller = controller_of(entry, survey.routing, facts)
     host = rule.host
     if isinstance(entry, Ingress):
         scheme, port = _of_ingress(entry, host, controller.services)
+    elif isinstance(entry, IngressRoute):
+        scheme, port = _of_ingress_route(entry, controller, facts)
     else:
         listeners = [listener for listener in used_listeners(entry, survey) if listener.protocol.lower() in DEFAULT_PORTS]
         if not listeners:
@@ -35,6 +38,17 @@ def url_for(entry: Ingress | Gateway, rule: Rule, survey: Survey, facts: Facts) 
             host = listener.host
     hosts = [host.replace("*", WILDCARD_LABEL)] if host else [*controller.addresses, *entry.addresses]
     return Url(scheme, hosts[0], port, matching.literal_path(rule)) if hosts else None
+
+
+def _of_ingress_route(route: IngressRoute, controller: Controller, facts: Facts) -> tuple[str, int]:
+    settings = Settings(controller.pods)
+    served = [(settings.scheme_of(route, name), port) for _, port, name in entrances(route, controller, facts)]
+    scheme = "https" if route.has_tls or route.entry_points == ("websecure",) else "http"
+
+    def preference(choice: tuple[str, int]) -> tuple[bool, bool]:
+        return choice in DEFAULT_PORTS.items(), choice[0] == "https"
+
+    return max(served, key=preference, default=(scheme, DEFAULT_PORTS[scheme]))
 
 
 def _of_ingress(ingress: Ingress, host: str, services: Sequence[Service]) -> tuple[str, int]:

@@ -11,7 +11,7 @@ from lbctl.analysis.requests import controller_flags
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.routes.controllers import WEB_PORTS, Controller, tcp_ports
 from lbctl.routes.matching import host_matches
-from lbctl.routes.model import Ingress, Routing, Survey
+from lbctl.routes.model import Ingress, IngressRoute, Routing, Survey
 
 CLASS: Final = "class"
 TLS: Final = "TLS"
@@ -56,7 +56,7 @@ def settings(ingress: Ingress, controller: Controller, survey: Survey) -> Iterat
         yield Hop("port", State.NOT_TESTED, text, hint="Unless clients name another port, add the usual one to that Service.")
 
 
-def certificates(ingress: Ingress, survey: Survey) -> Iterator[Hop]:
+def certificates(ingress: Ingress | IngressRoute, survey: Survey) -> Iterator[Hop]:
     """Judge spec.tls. Without its Secret a controller shows its default certificate, which may be the right one."""
     url = survey.url
     if url is not None and url.scheme == "http":

@@ -14,19 +14,20 @@ from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import predict
-from lbctl.analysis.requests import addresses, backends, gateways, ingresses, rules
+from lbctl.analysis.requests import addresses, backends, gateways, ingress_routes, ingresses, rules
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import (
     WEB_PORTS,
     Controller,
     controller_of,
+    entrances,
     external_addresses,
     ports_to,
     reported_services,
     tcp_ports,
 )
 from lbctl.routes.matching import entries_of
-from lbctl.routes.model import Gateway, HTTPRoute, Ingress, Named, Route, Survey
+from lbctl.routes.model import Gateway, HTTPRoute, Ingress, IngressRoute, Named, Route, Survey
 from metallb_py.kube.objects import Service
 
 
@@ -140,6 +141,9 @@ class _Walk:
             if isinstance(entry, Ingress):
                 used |= WEB_PORTS if entry.certificates else {80}
                 continue
+            if isinstance(entry, IngressRoute):
+                used.update(port for _, port, _ in entrances(entry, self._controllers[str(entry)], self._facts))
+                continue
             for listener in gateways.used_listeners(entry, self._survey):
                 used.update(port.port for port in ports_to(listener.port, service, self._facts))
         return used if used & tcp_ports(service) else tcp_ports(service)
@@ -173,6 +177,9 @@ class _Walk:
             hops.append(ingresses.ingress_class(route, controllers[0], survey.routing))
             hops += ingresses.settings(route, controllers[0], survey)
             hops.append(self._address(route, hops))
+            hops += ingresses.certificates(route, survey)
+        elif isinstance(route, IngressRoute):
+            hops += ingress_routes.hops(route, controllers[0], survey, self._facts)
             hops += ingresses.certificates(route, survey)
         elif isinstance(route, HTTPRoute):
             hops += gateways.parents(route, survey, self._facts)

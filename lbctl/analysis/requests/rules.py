@@ -37,9 +37,9 @@ def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: 
     if "header host" in rule.needs and products == {"traefik"}:
         advice = "Remove that match, and name the host in spec.hostnames."
         return doubtful(RULE, "LB203", f"{rule} matches on the header Host, which Traefik's header matches do not see", advice)
-    if not rule.backends and rule.has_filters:
+    if not rule.backends and rule.has_filters and not rule.unknown:
         return Hop(RULE, State.OK, f"{rule} to a filter")
-    if not rule.backends:
+    if not rule.backends and not rule.has_filters:
         return failed(RULE, "LB204", f"{rule} has no backend", "Give the rule a backendRef with a weight above 0.")
     if "*" in rule.path and not matching.may_be_pattern(route, rule):
         advice = f"Use the prefix {matching.literal_path(rule)}, which matches all paths below it."
@@ -48,6 +48,8 @@ def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: 
         advice = "Only one of them gets the requests. Remove the other rule."
         return doubtful(RULE, "LB203", f"{rival} sends {rule} to another backend", advice)
     hop = Hop(RULE, State.OK, f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule} to {some(rule.backends)}")
+    if rule.unknown:
+        return replace(hop, state=State.NOT_TESTED, text=f"{hop.text}, but lbctl does not evaluate {some(rule.unknown)}")
     if rule.needs:
         return replace(hop, text=f"{hop.text} (only with its {some(rule.needs)})")
     return hop

@@ -1,6 +1,7 @@
 """A healthy cluster with Traefik, an application, an Ingress and a Gateway. A test replaces or adds objects."""
 
 from dataclasses import replace
+from functools import partial
 
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Environment
@@ -21,6 +22,7 @@ from tests.support.lbctl.clusters import (
 )
 
 HOST = "shop.example.com"
+OTHER_KINDS = ("GRPCRoute", "VirtualService")
 NODE_IP = "192.0.2.101"
 ACCEPTED = [{"type": "Accepted", "status": "True"}]
 
@@ -87,6 +89,33 @@ def matching_header(name):
     return http_route(rule=rule)
 
 
+def ingress_route(match="Host(`wiki.example.net`)", name="wiki", *, to="shop", services=None, rule=None, **spec):
+    routes = [{"match": match, "services": services or [{"name": to, "port": 80}]} | (rule or {})]
+    return an_object("IngressRoute", name, "default", spec={"routes": routes} | spec)
+
+
+def listed(documents, kind, reduce=lambda raw: raw):
+    of_kind = [INGRESSES.from_mapping(document) for document in documents if document["kind"] == kind]
+    return Listed(tuple(map(reduce, of_kind)), ListOutcome.COMPLETE)
+
+
+def parsed_pods(*documents):
+    return listed(documents, "Pod", parse_pod).items
+
+
+def routing_of(*documents):
+    others = [route for kind in OTHER_KINDS for route in listed(documents, kind, partial(parse.other_route, kind))]
+    return Routing(
+        listed(documents, "Ingress", parse.ingress),
+        listed(documents, "IngressClass", parse.controller_class),
+        listed(documents, "HTTPRoute", parse.http_route),
+        listed(documents, "Gateway", parse.gateway),
+        listed(documents, "GatewayClass", parse.controller_class),
+        listed(documents, "IngressRoute", parse.ingress_route),
+        tuple(filter(None, others)),
+    )
+
+
 def site(subject, *changes, resolved=(ADDRESS,)):
     """Return the survey of "Ingress", "HTTPRoute" or a URL, and the facts."""
     usual = (
@@ -95,19 +124,9 @@ def site(subject, *changes, resolved=(ADDRESS,)):
     )
     documents = {(document["kind"], document["metadata"]["name"]): document for document in (*usual, *changes)}.values()
 
-    def listed(kind, reduce=lambda raw: raw):
-        of_kind = [INGRESSES.from_mapping(document) for document in documents if document["kind"] == kind]
-        return Listed(tuple(map(reduce, of_kind)), ListOutcome.COMPLETE)
-
     facts = a_cluster(*(document for document in documents if document["kind"] != "Pod"))
-    facts = replace(facts, environment=Environment(pods=listed("Pod", parse_pod).items))
-    routing = Routing(
-        listed("Ingress", parse.ingress),
-        listed("IngressClass", parse.controller_class),
-        listed("HTTPRoute", parse.http_route),
-        listed("Gateway", parse.gateway),
-        listed("GatewayClass", parse.controller_class),
-    )
+    facts = replace(facts, environment=Environment(pods=parsed_pods(*documents)))
+    routing = routing_of(*documents)
     url = parse_url(subject) if "://" in subject else None
     route = (
         matching.route_for(url, resolved, routing) if url else next(route for route in routing.routes if route.kind == subject)
@@ -116,8 +135,8 @@ def site(subject, *changes, resolved=(ADDRESS,)):
         of_routes(routing, *filter(None, [route])),
         url=url,
         resolved=resolved if url else (),
-        policies=listed("NetworkPolicy"),
-        grants=listed("ReferenceGrant"),
+        policies=listed(documents, "NetworkPolicy"),
+        grants=listed(documents, "ReferenceGrant"),
         middlewares=frozenset({"default/strip-prefix"}),
     )
     return survey, facts
