@@ -30,8 +30,9 @@ class Verdict:
 
 
 def judge(seen: Observation, target: Target) -> Verdict:
-    """Return the verdict. It is OK only if enough connections were accepted and nothing was skipped."""
-    skipped = tuple(dict.fromkeys((*seen.skipped, *_not_checked(seen, target))))
+    """Return the verdict. It is OK only if the Service has answered, and nothing was skipped that can be tested."""
+    gaps = (*seen.skipped, *_not_checked(seen, target))
+    skipped = tuple(dict.fromkeys((*gaps, *_untestable(seen, target))))
     findings, warnings = by_severity(_causes(seen, target))
     if findings:
         lead = "Likely cause" if len(findings) == 1 else f"Likely cause, of {len(findings)} that fit"
@@ -49,8 +50,9 @@ def judge(seen: Observation, target: Target) -> Verdict:
         passed.append(f"UDP port {join_limited([str(port) for port in answering], 5)} replies")
     if not passed:
         return Verdict("UNKNOWN", "too little could be checked", skipped=skipped)
-    flawless = not skipped and not warnings
-    return Verdict("OK" if flawless else "WARN", ", and ".join(passed), (), warnings, skipped)
+    is_covered = not gaps if count else not skipped
+    status = "OK" if is_covered and not warnings else "WARN"
+    return Verdict(status, ", and ".join(passed), (), warnings, skipped)
 
 
 def _causes(seen: Observation, target: Target) -> Iterator[Finding]:
@@ -119,18 +121,10 @@ def _not_checked(seen: Observation, target: Target) -> Iterator[str]:
         yield "the network: this machine has the IP itself"
     if seen.replies and not _knows_owner(target):
         yield "whether the right node answers: no speaker that could be queried announces this IP"
-    if target.other_ports:
-        yield f"port {join_limited(target.other_ports, 5)}: only TCP and UDP ports are tried"
     if untried := [str(number) for number in target.udp_ports if number not in seen.udp]:
         yield f"UDP port {join_limited(untried, 5)}: choose it with --port {untried[0]}/udp"
     if not (seen.ports or seen.udp or target.knows_ports):
         yield "TCP: no port is known; name one with --port"
-    for number, datagrams in seen.udp.items():
-        paths = target.udp_ports.get(number, Port()).paths
-        if set(datagrams.outcomes) == {Outcome.SILENT}:
-            yield f"UDP port {number}: it may be open or filtered, since a server need not reply; try its own client"
-        elif not datagrams.rejected and (paths != 1 or Outcome.SILENT in datagrams.outcomes):
-            yield f"every endpoint of UDP port {number}: it got only {len(datagrams.outcomes)} datagrams"
     for number, outcomes in seen.ports.items():
         port = target.ports.get(number, Port())
         if set(outcomes) != {Outcome.ACCEPTED}:
@@ -141,6 +135,20 @@ def _not_checked(seen: Observation, target: Target) -> Iterator[str]:
             yield "every endpoint: sessionAffinity sends this machine to only one"
         elif len(outcomes) < port.connections:
             yield f"every endpoint: that takes {port.connections} connections to a port, which is over the limit"
+
+
+def _untestable(seen: Observation, target: Target) -> Iterator[str]:
+    """Yield what no probe can show."""
+    if seen.path is Path.NONE:
+        return
+    if target.other_ports:
+        yield f"port {join_limited(target.other_ports, 5)}: only TCP and UDP ports are tried"
+    for number, datagrams in seen.udp.items():
+        paths = target.udp_ports.get(number, Port()).paths
+        if set(datagrams.outcomes) == {Outcome.SILENT}:
+            yield f"UDP port {number}: it may be open or filtered, since a server need not reply; try its own client"
+        elif not datagrams.rejected and (paths != 1 or Outcome.SILENT in datagrams.outcomes):
+            yield f"every endpoint of UDP port {number}: it got only {len(datagrams.outcomes)} datagrams"
 
 
 def _route(seen: Observation, target: Target) -> Iterator[Finding]:

@@ -100,7 +100,7 @@ def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> Non
         shown = [result for result in without_repeats(results) if result.status not in {"OK", "SKIP"}]
     for result in sorted(shown, key=lambda result: _WORST_LAST.index(result.status)):
         print(colour_status(format_message(f"{result.status:7}  {result.headline}", " " * 9)))
-        for line in _details(result):
+        for line in _details(result, verbose=verbose):
             print(format_message(" " * 9 + line, " " * 16))
     if shown:
         print()
@@ -118,7 +118,7 @@ def _print_for_pipe(results: Sequence[CheckResult], *, verbose: bool) -> None:
             if result.group != group:
                 continue
             print(f"  {result.status:7}  {result.skipped or result.title or result.claim}")
-            for line in _details(shown):
+            for line in _details(shown, verbose=verbose):
                 print(format_message(" " * 11 + line))
             if moved := sorted(_codes(result) - _codes(shown)):
                 print(" " * 11 + f"See {', '.join(moved)}.")
@@ -130,12 +130,13 @@ def _codes(result: CheckResult) -> set[str]:
     return {finding.code for finding in (*result.findings, *result.warnings)}
 
 
-def _details(result: CheckResult) -> list[str]:
+def _details(result: CheckResult, *, verbose: bool = True) -> list[str]:
     findings = (*result.findings, *result.warnings)
     details = with_remedies(findings)
     if any(finding.code == "LB072" for finding in findings):
         details.append("Next:  `lbctl explain NAMESPACE/NAME` also tries the Pods' own ports, which narrows this down.")
-    details += [f"not checked: {subject}" for subject in result.left_out]
+    left_out = result.left_out if verbose or not result.known else result.gaps
+    details += [f"not checked: {subject}" for subject in left_out]
     return details
 
 

@@ -54,6 +54,13 @@ class CheckResult:
     """Why the check does not apply."""
     subject: str = ""
     """The object that it is about, if its findings do not name it."""
+    untestable: tuple[str, ...] = ()
+    """The part of `left_out` that no run could cover, such as a UDP port. That is no warning."""
+
+    @property
+    def gaps(self) -> tuple[str, ...]:
+        """What it should have covered, but did not."""
+        return tuple(text for text in self.left_out if text not in self.untestable)
 
     @property
     def status(self) -> str:
@@ -64,7 +71,7 @@ class CheckResult:
             return "SKIP"
         if not self.known:
             return "UNKNOWN"
-        if self.warnings or self.left_out:
+        if self.warnings or self.gaps:
             return "WARN"
         return "OK"
 

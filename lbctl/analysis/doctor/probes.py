@@ -28,6 +28,12 @@ GROUP = "Services"
 CLAIM = "the right node answers for each address, and its port accepts connections"
 TITLE = "from another node, layer 2 IPs resolve to the announcing node, and their TCP ports accept connections"
 _ATTEMPTS = {"accepted": Attempt.ACCEPTED, "refused": Attempt.REFUSED, "nothing": Attempt.NO_RESULT}
+_ONLY_BGP = "advertised only over BGP"
+_ONLY_TCP = "only TCP ports are tried"
+_SOURCE_RANGES = "loadBalancerSourceRanges may exclude the nodes"
+_NO_PROBER = "no other node with a speaker is on their subnet"
+_UNTESTABLE = (_ONLY_BGP, _ONLY_TCP, _SOURCE_RANGES, _NO_PROBER)
+"""The reasons to leave something out that a healthy cluster has too."""
 _CONFIRM = "The network may treat nodes differently, so run `lbctl probe` on a client. If that fails too:"
 
 
@@ -76,7 +82,7 @@ def plan(facts: Facts, probers: Sequence[str], only: str | None = None) -> Probe
     bgp = facts.bgp or ()
     only_routed = {announcement.service for announcement in bgp} - announcer_counts.keys()
     if wanted and only_routed:
-        untested["advertised only over BGP"] = sorted(only_routed)
+        untested[_ONLY_BGP] = sorted(only_routed)
     for why, subjects in untested.items():
         distinct = list(dict.fromkeys(subjects))
         left_out.append(f"{join_limited(distinct, 5)}: {why}")
@@ -123,7 +129,7 @@ def _distribute(wanted: Sequence[_Ranked], probers: Sequence[str], facts: Facts)
             unreachable.add(probe.address)
     left_out = []
     if unreachable:
-        left_out.append(f"{len(unreachable)} IPs: no other node with a speaker is on their subnet")
+        left_out.append(f"{len(unreachable)} IPs: {_NO_PROBER}")
     left_out += [f"{count} more {what}: each node tests at most {MAX_TARGETS}" for what, count in excess.items() if count]
     return probes, left_out
 
@@ -144,9 +150,9 @@ def _ports(service: Service, unserved: Container[ServicePort], untested: dict[st
         if port in unserved:
             why = "no endpoint has the port (LB067)"
         elif port.protocol != "TCP":
-            why = "only TCP ports are tried"
+            why = _ONLY_TCP
         elif service.spec.load_balancer_source_ranges:
-            why = "loadBalancerSourceRanges may exclude the nodes"
+            why = _SOURCE_RANGES
         else:
             testable.append(port.port)
             continue
@@ -199,6 +205,7 @@ def evaluate(facts: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], lef
         left_out=missing,
         skipped=skipped,
         title=TITLE,
+        untestable=tuple(text for text in left_out if text.endswith(_UNTESTABLE)),
     )
 
 

@@ -46,7 +46,7 @@ def test_unsupported_port_is_skipped(spec: dict[str, Any]) -> None:
     (untested,) = plan(facts, NODES).left_out
     assert untested.startswith("default/web port ")
     answer = {"replies": [RIGHT], "all_known": True, "connection": None}
-    assert evaluate(facts, [("n2", Probe("default/web", "192.0.2.10", 0, "n1"), answer)], [untested]).status == "WARN"
+    assert evaluate(facts, [("n2", Probe("default/web", "192.0.2.10", 0, "n1"), answer)], [untested]).status == "OK"
 
 
 def test_every_tcp_port_is_tried_unless_no_endpoint_has_it() -> None:
