@@ -37,6 +37,17 @@ def to_client(client: IPAddress, address: IPAddress, nodes: Iterable[str], facts
             continue
         if finding := routing.to_client(node_routing, client, _entries(node_routing, address, facts)):
             yield finding
+        elif node_routing.route_to(client).prefix.prefixlen == 0:
+            yield from _default_elsewhere(node_routing, address, facts)
+
+
+def _default_elsewhere(node_routing: Routing, address: IPAddress, facts: Facts) -> Iterator[Finding]:
+    """With layer 2, the speakers report this themselves, as LB130."""
+    bgp = facts.speaker(node_routing.node).bgp
+    if bgp is None or not bgp.peers or interfaces.announcing(node_routing.node, str(address), facts):
+        return
+    if finding := routing.default_elsewhere(node_routing, address.version, _entries(node_routing, address, facts)):
+        yield finding
 
 
 def notes(key: str, addresses: Collection[IPAddress], nodes: Iterable[str], facts: Facts) -> Iterator[str]:
@@ -47,6 +58,8 @@ def notes(key: str, addresses: Collection[IPAddress], nodes: Iterable[str], fact
             yield f"{node} routes {join_limited(tunnelled, 3)}; a client there gets its replies only through that tunnel"
         for address in addresses:
             yield from (finding.text for finding in suspects(key, address, [node], facts))
+            for finding in _default_elsewhere(node_routing, address, facts):
+                yield f"{finding.text}; the replies to remote clients may be lost there"
 
 
 def of_node(node: str, facts: Facts) -> Finding | None:

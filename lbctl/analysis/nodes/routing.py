@@ -24,6 +24,7 @@ _IPVS_LINK: Final = "kube-ipvs0"
 _EBPF_LINKS: Final = frozenset({"cilium_host", "bpfin.cali"})
 """With one of these, an eBPF program may translate packets in place of netfilter."""
 _UNKNOWN_LINK: Final = SurveyedLink()
+_DEFAULT: Final = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 
 
 class Route(NamedTuple):
@@ -100,7 +101,7 @@ def diverted_subnet(routing: Routing, address: IPAddress) -> Finding | None:
 def to_client(routing: Routing, client: IPAddress, entries: Collection[str]) -> Finding | None:
     """Return the route that may lose the replies to a client whose requests arrive on one of these interfaces.
 
-    Another ordinary interface is no fault by itself. For the default route, the speakers report that as LB130.
+    Another ordinary interface is no fault by itself. For the default route, see LB130 and default_elsewhere().
     """
     route = routing.route_to(client)
     if route.interface in entries:
@@ -139,6 +140,22 @@ def _describe(routing: Routing, route: Route) -> str:
 
 def _wrong_route(text: str, routing: Routing) -> Finding:
     return Finding("LB132", text).on(routing.node)
+
+
+def default_elsewhere(routing: Routing, version: int, entries: Collection[str]) -> Finding | None:
+    """Return the default route, if it leaves by another interface than those that lead to the node's BGP peers."""
+    route = Route(_DEFAULT[version], routing.routes.get(_DEFAULT[version], ""))
+    if not entries or not route.interface or route.interface in entries:
+        return None
+    arrival = join_limited(sorted(entries), 3)
+    text = (
+        f"requests from the BGP router arrive on {arrival} of node {routing.node}, but its default route uses {route.interface}"
+    )
+    advice = (
+        f"On the nodes, route the clients' subnets through the router on {arrival}, or move the default route there. Otherwise "
+        f"the network behind {route.interface} must forward the replies, and rp_filter must not be strict."
+    )
+    return Finding("LB132", text, advice).on(routing.node)
 
 
 def vpn_routes(routing: Routing, pods: Iterable[IPAddress]) -> list[str]:

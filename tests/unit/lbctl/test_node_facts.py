@@ -301,3 +301,20 @@ def test_probe_makes_no_guess_after_an_accepted_connection(capsys, monkeypatch):
     output = capsys.readouterr().out
     assert "accepted" in output
     assert "PROXY" not in output
+
+
+@pytest.mark.parametrize(
+    ("routes", "is_named"),
+    [({"0.0.0.0/0": "mgmt0"}, True), ({}, False), ({"0.0.0.0/0": "mgmt0", OFFICE: "eth0"}, False)],
+)
+def test_probe_names_a_default_route_that_avoids_the_bgp_router(routes, is_named, capsys):
+    _, findings = said(run_probe, Row("", "", routed(a_service(), **node(routes)), REMOTE | SILENT), capsys)
+    assert (findings[0].startswith("LB132") and "default route uses mgmt0" in findings[0]) == is_named
+
+
+def test_such_a_default_route_is_only_a_note_while_connections_work(capsys):
+    facts = routed(a_service(), **node({"0.0.0.0/0": "mgmt0"}))
+    assert "default route uses mgmt0" in steps(facts, "routes", capsys)[0]
+    for run in (run_explain, run_doctor, run_probe):
+        _, findings = said(run, Row("", "", facts, REMOTE), capsys)
+        assert not any(finding.startswith("LB132") for finding in findings)
