@@ -203,7 +203,7 @@ _ALL: Final = (
         "LB020",
         "IP conflict with a foreign host",
         "A speaker saw a host outside the cluster use the IP. The Service's Event has its MAC address.",
-        "Remove the IP from the pool or from the foreign host.",
+        "Remove the IP from the pool or from the foreign host. If it is the API server's IP, remove it only from the pool.",
         Symptom.UNANNOUNCED | Symptom.WRONG_HOST,
         ("ADDRESS_TAKEN",),
     ),
@@ -486,7 +486,8 @@ _ALL: Final = (
         "LB062",
         "Second load balancer",
         "Another implementation serves the same Services; the two overwrite each other's IPs.",
-        "Remove one load balancer, or give each its own loadBalancerClass (--lb-class). Start k3s with --disable=servicelb.",
+        "Keep the other one from serving Services, or give each its own loadBalancerClass (--lb-class). Start k3s with "
+        "--disable=servicelb. Give kube-vip svc_enable=false, and do not remove it: it may hold the API server's IP.",
         Symptom.WRONG_HOST,
     ),
     Code(
@@ -552,7 +553,8 @@ _ALL: Final = (
         "LB071",
         "Wrong host answers for the IP",
         "A host other than the announcing node replies, so clients may reach either.",
-        "Remove the IP from the host with that MAC address, or from the pool. If it is a node, see LB041, LB060 and LB091.",
+        "Remove the IP from the host with that MAC address, or from the pool; if it is the API server's IP, only from the pool. "
+        "If the host is a node, see LB041, LB060 and LB091.",
         Symptom.WRONG_HOST,
     ),
     Code(
@@ -603,6 +605,15 @@ _ALL: Final = (
         ("WAITING_FOR_KUBE_PROXY", "WAITING_FOR_STEERING", "WAITING_FOR_SUCCESSOR"),
     ),
     Code(
+        "LB078",
+        "A filter needs the client's IP",
+        "A NetworkPolicy or an allow list admits clients by their IPs. With externalTrafficPolicy: Cluster, kube-proxy replaces "
+        "those with a node's.",
+        "Set externalTrafficPolicy: Local on the LoadBalancer Service. Or filter with its spec.loadBalancerSourceRanges instead, "
+        "and admit the nodes and the Pod network.",
+        Symptom.REFUSED | Symptom.TIMEOUT,
+    ),
+    Code(
         "LB083",
         "Fast failover's pings are blocked",
         "A speaker whose pings and TCP connections to a live node go unanswered does not vote on a dead one.",
@@ -648,8 +659,8 @@ _ALL: Final = (
         "LB091",
         "IP is configured on a node",
         "That node's kernel answers ARP or NDP for the IP, so clients may reach it instead of the announcing node.",
-        "Stop what added it, such as kube-vip or keepalived, and run `ip address del` on that node. If the node needs the IP, "
-        "remove it from the pool.",
+        "If it is the API server's IP, or the node needs it, remove it from the pool. Otherwise keep kube-vip (svc_enable=false) "
+        "or keepalived from adding it, and run `ip address del` on that node.",
         Symptom.WRONG_HOST,
     ),
     Code(
@@ -930,6 +941,14 @@ _ALL: Final = (
         "Backend speaks only HTTPS",
         "The controller sends plain HTTP to Pods that expect TLS. Clients get 400 or 502.",
         "Let the controller use TLS to the backend, or let the application serve plain HTTP.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB217",
+        "Backend speaks only plain HTTP",
+        "The controller uses TLS to Pods that do not. Traefik does so for port 443, and for a port whose name starts with https. "
+        "Clients get 500 or 502.",
+        "Let the controller use plain HTTP to the backend, or lead the Service to the Pods' HTTPS port.",
         Symptom.NONE,
     ),
 )

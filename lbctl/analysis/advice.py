@@ -18,7 +18,7 @@ from lbctl.analysis.bgp import bgp_reason
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces
 from lbctl.analysis.planners.prediction import compiled, planner_of
-from lbctl.analysis.services import endpoints, reachability
+from lbctl.analysis.services import api_server_ips, endpoints, reachability
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Facts
 from lbctl.output.shell import shell_text
@@ -30,12 +30,18 @@ ANOTHER_NODE_ANSWERS: Final = (
 )
 """The remedy of LB071 if no foreign host is involved."""
 _DAEMON_MISSING: Final = frozenset({"LB033", "LB050", "LB054"})
+_SECOND_HOLDER: Final = frozenset({"LB020", "LB071", "LB091"})
+_KEEP_API_SERVERS_IP: Final = (
+    "This is the API server's IP, so leave it there. Remove it from the pool, and give the Service another IP."
+)
 
 
 def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Finding:
     """Return the finding with a remedy for this installation, and for the Service that it is about."""
     if facts.is_absent and finding.code in _DAEMON_MISSING:
         return replace(finding, advice=f"{facts.not_installed}. To install it, see docs/how-to/install.md.")
+    if finding.code in _SECOND_HOLDER and any(finding.names(str(ip)) for ip in api_server_ips.off_nodes(facts)):
+        return replace(finding, advice=_KEEP_API_SERVERS_IP)
     text = finding.advice
     if not text and service is not None:
         text = _advice(finding.code, service, facts)

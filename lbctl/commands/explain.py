@@ -21,6 +21,7 @@ from lbctl.analysis.findings import key_mismatches, result_data, stale_caches
 from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import path as request_path
+from lbctl.analysis.services import reachability
 from lbctl.commands import explain_node, explain_request, hop_table, who
 from lbctl.facts import collect, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
@@ -177,7 +178,8 @@ class _Inquiry:
             about = facts.about(key)
             announced = about.layer2 or about.bgp
             has_warning = any(event.type == "Warning" for event in about.events)
-            in_trouble = in_trouble or has_warning or not announced
+            is_contested = bool(self._probed.get(key)) or any(reachability.bound_ips(key, facts))
+            in_trouble = in_trouble or has_warning or is_contested or not announced
         if facts.environment is not None:
             return facts
         with_environment = await environment.read(client, facts, with_pods=in_trouble)

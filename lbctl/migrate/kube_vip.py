@@ -49,6 +49,11 @@ def settings(variables: Mapping[str, str], arguments: Sequence[str]) -> dict[str
     return merged
 
 
+def address(container_settings: Mapping[str, str]) -> str:
+    """Return the control plane VIP, which may be a host name; empty if no variable has it."""
+    return container_settings.get("address") or container_settings.get("vip_address", "")
+
+
 def serves_only_control_plane(container_settings: Mapping[str, str]) -> bool:
     """Return whether a kube-vip with these settings() holds the API server's IP, and serves no Services."""
     return container_settings["cp_enable"] == "true" and container_settings["svc_enable"] != "true"
@@ -175,7 +180,7 @@ def _control_plane_advice(environment: Mapping[str, str]) -> str:
     if environment.get("vip_arp") != "true" or environment.get("vip_ddns") == "true":
         return "keep it running for that, with svc_enable=false: metallb-py api-ip needs layer 2 and a static IP"
     try:
-        ip = str(ip_address(environment.get("address") or environment.get("vip_address", "")))
+        ip = str(ip_address(address(environment)))
     except ValueError:
         ip = "IP"
     port = _number(environment.get("port", ""))

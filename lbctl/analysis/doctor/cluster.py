@@ -11,7 +11,7 @@ from config.model import EXCLUDE_LABEL, Pool
 from config.node_addresses import read as addresses_in
 from config.rules import MAINTENANCE
 from config.text import join_limited
-from lbctl.analysis.addresses import api_servers
+from lbctl.analysis.addresses import api_servers, other_balancers
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes
 from lbctl.analysis.doctor.framework import CheckOutput
@@ -20,19 +20,11 @@ from lbctl.analysis.nodes import node_addresses
 from lbctl.analysis.planners.prediction import compiled, excluded_nodes, lb_class
 from lbctl.facts.model import Facts, PodInfo
 from lbctl.facts.rollout import component_of
-from lbctl.migrate import kube_vip
 from metallb_py.kube.objects import Service
 
 MEMBERLIST_PORT: Final = 7946
 BGP_PORT: Final = 179
-PRODUCTS: Final = {
-    "klipper-lb": "k3s ServiceLB",
-    "kube-vip": "kube-vip",
-    "purelb": "PureLB",
-    "openelb": "OpenELB",
-    "quay.io/metallb/controller": "MetalLB",
-}
-"""Image name fragments of other load balancers, except those that can run without serving Services."""
+PRODUCTS: Final = other_balancers.PRODUCTS
 
 
 def check_kube_proxy(facts: Facts) -> CheckOutput:
@@ -160,18 +152,7 @@ def check_other_load_balancers(facts: Facts) -> CheckOutput:
         return None
     if served := lb_class(facts):
         return f"other load balancers not checked: this one serves only the class {served}"
-    first_pods: dict[tuple[str, bool], str] = {}  # By product, and by whether it serves only one class.
-    for pod in pods:
-        if kube_vip.serves_only_control_plane(kube_vip.settings(pod.settings, pod.arguments)):
-            continue
-        for image in pod.images:
-            for fragment, product in PRODUCTS.items():
-                if fragment in image:
-                    first_pods.setdefault((product, pod.has_lb_class), pod.key)
-    findings = []
-    for (product, has_lb_class), key in first_pods.items():
-        findings.append(Finding("LB062", f"{product} is running (Pod {key})", advisory=has_lb_class))
-    return findings
+    return list(other_balancers.running(pods, facts))
 
 
 def check_overlaps(facts: Facts) -> CheckOutput:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
 
 from lbctl.analysis import findings as general
 from lbctl.analysis.bgp import peers
@@ -11,6 +13,8 @@ from lbctl.analysis.doctor.framework import CheckOutput
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.facts.model import Event, Facts
+
+_REFUSED: Final = "Kubernetes refuses to create Pods, so fix LB056 first."
 
 
 def check_pods(facts: Facts) -> CheckOutput:
@@ -24,7 +28,10 @@ def check_pods(facts: Facts) -> CheckOutput:
         Finding("LB054", f"node {node} has no speaker Pod", advice, advisory=True).on(node).seen_at(node, "no Pod")
         for node in _without_speaker(facts)
     )
-    return [*causes.pod_findings(facts), *missing]
+    findings = [*causes.pod_findings(facts), *missing]
+    if not check_admission(facts):
+        return findings
+    return [replace(finding, advice=_REFUSED) if finding.code in {"LB050", "LB054"} else finding for finding in findings]
 
 
 def _without_speaker(facts: Facts) -> Iterator[str]:

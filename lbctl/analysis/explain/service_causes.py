@@ -137,7 +137,15 @@ def _worst_first(judged: Iterable[tuple[Finding, bool]], label: Label) -> Iterat
 
 
 def _bound_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    yield from ((Label.CONFLICT, finding) for finding in reachability.bound_ips(subject.key, facts))
+    """Such a node forwards like any other, except for a Local Service of which it has no endpoint."""
+    is_local = subject.view is not None and subject.view.spec.external_traffic_policy == "Local"
+    for finding in reachability.bound_ips(subject.key, facts):
+        drops = (
+            is_local
+            and facts.has_read("slices", subject.key)
+            and finding.place not in endpoints.ready_nodes(subject.key, facts)
+        )
+        yield Label.BROKEN if drops else Label.CONFLICT, finding
 
 
 def _split_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:

@@ -7,10 +7,11 @@ from dataclasses import replace
 import pytest
 
 from config.codes import CODES
+from lbctl.analysis.doctor import processes
 from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor
 from lbctl.facts.environment import parse_pod
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Event, Facts
 from metallb_py.kube.resources import PODS
 from tests.support.lbctl.clusters import (
     HOME,
@@ -22,7 +23,11 @@ from tests.support.lbctl.clusters import (
 from tests.support.lbctl.statuses import UP, bgp, controller, speaker
 from tests.unit.lbctl.faults import FAULTS, a_foreign_pod, cluster_with, view
 
-FITTED_REMEDIES = {"no Pod is ready": "Provide an EndpointSlice"}
+FITTED_REMEDIES = {
+    "no Pod is ready": "Provide an EndpointSlice",
+    "k3s brought its own load balancer": "--disable=servicelb",
+    "MetalLB runs in another namespace": "lbctl migrate plan",
+}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -94,3 +99,11 @@ def test_a_host_port_is_reported_if_it_takes_a_services_traffic(mode, port, app,
     facts = cluster_with(pod, a_service(selector={"app": "web"}), proxy={"mode": mode, "ipvs": {"strictARP": True}})
     warnings = [finding.text for result in run_checks(facts) for finding in result.warnings]
     assert any("on n1, the hostPort 80/TCP of Pod default/stranger" in text for text in warnings) == warns
+
+
+def test_missing_pods_get_no_remedy_of_their_own_while_pod_security_refuses_them():
+    refusal = Event(
+        "2026-01-01T00:00:00Z", "DaemonSet metallb-system/speaker", "Warning", "FailedCreate", "violates PodSecurity"
+    )
+    findings = processes.check_pods(replace(a_cluster(), daemons=(), events=(refusal,)))
+    assert {finding.remedy for finding in findings} == {"Kubernetes refuses to create Pods, so fix LB056 first."}
