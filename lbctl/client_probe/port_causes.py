@@ -28,7 +28,10 @@ def find(number: int, seen: Observation, target: Target) -> list[Finding]:
         return [_not_a_port(number, "TCP", target)]
     if outcomes == {Outcome.SILENT} and (excluded := _excluded(port, seen)):
         return [excluded]
-    known = target.causes_of(_symptom(number, seen, target), f"{number}/TCP")
+    symptom = _symptom(number, seen, target)
+    known = target.causes_of(symptom, f"{number}/TCP")
+    if port.source_filter is not None and port.source_filter.explains(symptom) and Outcome.STALLED not in outcomes:
+        known.append(port.source_filter)
     certain = [finding for finding in known if _is_certain(finding, target)]
     return certain or [*known, *_suspects(number, seen, target), *_from_evidence(number, seen, target)]
 

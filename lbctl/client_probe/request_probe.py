@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from typing import Final
 
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.requests import example
@@ -12,8 +13,11 @@ from lbctl.client_probe import request, request_verdict
 from lbctl.client_probe.request import Exchange, Phase
 from lbctl.client_probe.verdict import Verdict
 from lbctl.facts.model import Facts
+from lbctl.routes.controllers import services_at
 from lbctl.routes.model import Rule, Survey
 from lbctl.routes.url import Url, ip_of, is_loopback
+
+_PROTOCOL_ERRORS: Final = frozenset({400, 500, 502})
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +66,19 @@ class Report:
         }
 
 
-def run(survey: Survey, facts: Facts, port: int | None, timeout_s: float, examine: Callable[[str, int], Verdict]) -> Report:
-    """Send one request. `port` replaces the URL's, and `examine` finds out why an IP and port accept no connection."""
+def run(
+    survey: Survey,
+    facts: Facts,
+    port: int | None,
+    timeout_s: float,
+    examine: Callable[[str, int], Verdict] | None,
+    try_backends: Callable[[Survey], Facts] | None = None,
+) -> Report:
+    """Send one request. `port` replaces the URL's.
+
+    `examine` finds the faults of the network before an IP and port. `try_backends` returns the facts with what the Pods
+    answer to requests, and is called only after a status that a backend's protocol can explain.
+    """
     made_up = survey.url is None
     if made_up:
         survey = _with_url(survey, facts)
@@ -80,10 +95,16 @@ def run(survey: Survey, facts: Facts, port: int | None, timeout_s: float, examin
     if not addresses:
         return Report(_unsent(path, None if survey.routes else url), survey)
     exchange = request.send(url, addresses, timeout_s)
-    if exchange.phase is Phase.CONNECT:
-        verdict = request_verdict.unconnected(url, survey, path, examine(exchange.address, url.port))
+    network = None
+    # Another host with a Service's IP may well answer 200.
+    if examine is not None and (request_verdict.has_failed(exchange) or services_at(exchange.address, facts)):
+        network = examine(exchange.address, url.port)
+    if try_backends is not None and survey.routes and exchange.status in _PROTOCOL_ERRORS:
+        path = follow(survey, try_backends(survey))
+    if exchange.phase is Phase.CONNECT and network is not None:
+        verdict = request_verdict.unconnected(url, survey, path, network)
     else:
-        verdict = request_verdict.judge(url, exchange, survey, path, made_up=made_up)
+        verdict = request_verdict.judge(url, exchange, survey, path, made_up=made_up, network=network)
     return Report(verdict, survey, exchange)
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from http.client import responses
 from typing import Final
 
+from lbctl.analysis.explain.hops import State
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.requests.example import WILDCARD_LABEL
 from lbctl.analysis.requests.path import RequestPath, Stage
@@ -59,9 +60,19 @@ def unconnected(url: Url, survey: Survey, path: RequestPath, network: Verdict) -
     return Verdict("FAIL", f"{url} gets no connection. Likely cause: {findings[0].text}", findings, (), network.skipped)
 
 
-def judge(url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, made_up: bool) -> Verdict:
-    """Return the verdict of a request that got a connection. `made_up` says that lbctl chose the URL."""
-    causes = list(_known_causes(exchange, survey, path))
+def judge(
+    url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, made_up: bool, network: Verdict | None = None
+) -> Verdict:
+    """Return the verdict of a request that got a connection.
+
+    `made_up` says that lbctl chose the URL. `network` is the verdict of its IP and port, whose faults come first: with them,
+    the answer may not even be the controller's.
+    """
+    causes: list[Finding] = []
+    if network is not None:
+        causes += network.findings
+        causes += [replace(warning, advisory=True) for warning in network.warnings]
+    causes += _known_causes(exchange, survey, path)
     unexplained = None
     if all(cause.advisory for cause in causes):
         unexplained = _unexplained(url, exchange, survey, path)
@@ -78,11 +89,12 @@ def judge(url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, ma
     if findings[0] is unexplained:
         may_be_normal = made_up and exchange.status == 404 and len(findings) == 1  # Many APIs have nothing at their root.
         return Verdict("UNKNOWN" if may_be_normal else "FAIL", summary, findings, warnings)
-    link = ". Likely cause:" if _has_failed(exchange) else ", but"
+    link = ". Likely cause:" if has_failed(exchange) else ", but"
     return Verdict("FAIL", f"{summary}{link} {findings[0].text}", findings, warnings)
 
 
-def _has_failed(exchange: Exchange) -> bool:
+def has_failed(exchange: Exchange) -> bool:
+    """Return whether a request got no answer, or an error that a healthy application would not send."""
     return exchange.status is None or (exchange.status >= 400 and exchange.status not in {401, 405})
 
 
@@ -104,7 +116,7 @@ def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iter
             if finding.code == "LB207":
                 continue  # The handshake has shown more.
             if finding.code == "LB208":
-                is_cause = _has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
+                is_cause = has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
             elif succeeded or exchange.phase is Phase.TLS or section.stage is Stage.CONNECTION or finding.code in _STATUS_ONLY:
                 is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"
             else:
@@ -130,12 +142,14 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
     if loops and 300 <= _symptom(exchange) < 400:
         advice = "Usually something behind the end of TLS redirects to HTTPS. Turn that off, or let it trust X-Forwarded-Proto."
         return Finding("LB210", "the URL redirects to itself", advice)
-    if not _has_failed(exchange):
+    if not has_failed(exchange):
         return None
     backends = [backend for route in survey.routes for backend in route.backends]
     needs = [need for route in survey.routes for rule in route.rules for need in rule.needs]
     guess = _GUESSES.get(_symptom(exchange), "")
-    text = "the controller is reached, so it or the backend fails the request"
+    if exchange.status == 502 and _backend_ports_are_open(path):
+        guess = f"{_BACKEND_TLS}, the application closes the connection, or a firewall between the nodes rejects it"
+    text = "the controller's IP accepts connections, but the request fails"
     if exchange.phase is Phase.TLS:
         text = "the TLS handshake fails"
         guess = f"port {url.port} leads to a plain HTTP port, there is no certificate for the host, or {_PROXY_PROTOCOL}"
@@ -147,7 +161,7 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
     elif not any(exchange.address in controller.addresses for controller in path.controllers):
         text = f"the server at {exchange.address} fails the request"
     elif _symptom(exchange) in {502, 504} and backends:
-        text = f"the controller is reached, but no answer comes from backend {some(backends)}"
+        text = f"the controller's IP accepts connections, but no answer comes from backend {some(backends)}"
     elif exchange.status == 404 and needs:
         guess = f"the rule did not match, because it needs its {some(needs)}"
     sentences = [*_hints(survey, path), *_annotations(survey.entries, path)]
@@ -158,6 +172,11 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
     log = path.controllers[0].log if path.controllers else "the server's log"
     may_be_intended = 400 < _symptom(exchange) < 500 and exchange.status != 404
     return Finding("LB210", text, " ".join((*sentences, f"See {log}.")), advisory=may_be_intended)
+
+
+def _backend_ports_are_open(path: RequestPath) -> bool:
+    hops = [hop for section in path.sections if section.stage is Stage.BACKEND for hop in section.hops if "port" in hop.data]
+    return bool(hops) and all(hop.state is State.OK and "localhost" not in hop.text for hop in hops)
 
 
 def _hints(survey: Survey, path: RequestPath) -> list[str]:

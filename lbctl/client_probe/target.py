@@ -14,7 +14,7 @@ from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.explain.service_causes import SHOWN_MAX
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, node_paths
-from lbctl.analysis.services import endpoints, pod_ports, reachability
+from lbctl.analysis.services import endpoints, network_policies, pod_ports, reachability
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -33,6 +33,8 @@ class Port:
     paths: int | None = None
     """Among how many endpoints, or BGP next hops, a connection picks at random; None if that is unknown."""
     affinity: bool = False
+    source_filter: Finding | None = None
+    """A NetworkPolicy that explains failing connections, if it is enforced."""
 
     @property
     def connections(self) -> int:
@@ -115,6 +117,7 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
             advice=pod_ports.judge(view, port, facts).hint or fitted(Finding("LB072", ""), facts, view).remedy,
             paths=paths if facts.has_read("slices", view.key) else None,
             affinity=view.spec.session_affinity == "ClientIP",
+            source_filter=network_policies.source_filter(view, pod_ports.name_of(port), facts),
         )
 
     def applies(finding: Finding) -> bool:

@@ -38,6 +38,7 @@ from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
 from lbctl.route_lookup import Lookup
 from lbctl.routes.model import Survey
+from lbctl.routes.survey import with_backends
 from lbctl.subjects import Kind
 from metallb_py.kube.client import KubeClient
 
@@ -178,7 +179,7 @@ class _Prober:
         return before
 
     def request(self, survey: Survey, facts: Facts) -> tuple[request_probe.Report, list[_Result]]:
-        """Send one request. Its IP is probed only if that gets no connection."""
+        """Send one request. Its IP is probed too if that fails, or if a Service has it."""
         chosen = self.options.port
         if len(chosen) > 1 or any(port.protocol != "TCP" for port in chosen):
             raise CommandError("a request goes to one TCP port; pass --port at most once")
@@ -191,7 +192,14 @@ class _Prober:
             results.append(replace(self, options=options, address=address).examine(_of_address(address, facts)))
             return results[-1].verdict
 
-        report = request_probe.run(survey, facts, chosen[0].number if chosen else None, self.options.timeout, examine)
+        def try_backends(narrowed: Survey) -> Facts:
+            read_extra = partial(with_backends, survey=narrowed, namespace=narrowed.routes[0].namespace, web_requests=True)
+            with suppress(CommandError):
+                return self.read(self.options, read_extra)
+            return facts
+
+        port = chosen[0].number if chosen else None
+        report = request_probe.run(survey, facts, port, self.options.timeout, examine, try_backends)
         return report, results
 
     def examine_all(self, facts: Facts, update: Callable[[str], None]) -> tuple[Verdict, list[_Result]]:
@@ -232,6 +240,8 @@ def _print_results(worst: Verdict, results: Sequence[_Result], report: request_p
     """Print the steps of the request and of all IPs, and then the verdicts."""
     if report is not None and report.survey.url is not None:
         _print_steps(f"GET {report.survey.url}", report.steps())
+        if worst.status == "OK":
+            results = ()  # The steps of the network would only distract.
     for seen, expected, verdict in results:
         services = ", ".join(expected.services) or "no known Service"
         skipped = [("not checked", text) for text in verdict.skipped]

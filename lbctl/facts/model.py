@@ -196,6 +196,12 @@ class PodPort:
     """Whether a NetworkPolicy may be why the API server was refused."""
     only_https: bool = False
     """Whether it has rejected a plain request, and answered one with TLS. Only the backends of routes get the second."""
+    only_http: bool = False
+    """Whether it has answered a TLS handshake without TLS. That is tried only where a controller may use TLS."""
+    address: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict, compare=False)
+    policies: tuple[objects.RawObject, ...] = field(default=(), compare=False)
+    """The NetworkPolicies of its namespace, where they were read and can apply to it."""
 
     @property
     def target(self) -> str:

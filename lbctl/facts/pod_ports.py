@@ -14,11 +14,12 @@ from http import HTTPStatus
 from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
+from lbctl.documents.trees import at
 from lbctl.facts.model import Attempt, Facts, PodPort
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
-from metallb_py.kube.objects import Service, ServicePort
+from metallb_py.kube.objects import RawObject, Service, ServicePort
 from metallb_py.kube.resources import NETWORK_POLICIES, PODS
 from metallb_py.kube.transport import Request
 
@@ -33,6 +34,7 @@ WEB_PORTS: Final = frozenset({80, 443, 8080, 8443})
 _REFUSED: Final = "connection refused"
 _NOT_HTTP: Final = ("malformed HTTP", "EOF", "connection reset")
 """What the API server reports about a server that accepts the connection, but does not speak HTTP."""
+_NOT_TLS: Final = ("HTTP response to HTTPS client", "does not look like a TLS handshake")
 
 
 class _Backend(NamedTuple):
@@ -50,6 +52,7 @@ class _Reply(NamedTuple):
 
     attempt: Attempt
     status: int | None = None
+    lacks_tls: bool = False
 
     @property
     def understood(self) -> bool:
@@ -58,12 +61,19 @@ class _Reply(NamedTuple):
 
 
 async def read(
-    client: KubeClient, facts: Facts, key: str, used: Collection[int | str] = (), *, web_requests: bool = True
+    client: KubeClient,
+    facts: Facts,
+    key: str,
+    used: Collection[int | str] = (),
+    *,
+    web_requests: bool = True,
+    with_tls: bool = False,
 ) -> tuple[PodPort, ...]:
     """Return what the user may find out about the Pods' side of a Service's ports.
 
     Without `web_requests`, a web port too gets a request only if localhost has refused.
     `used` has the numbers and names of a backend's ports. Otherwise all ports of an external IP are tried.
+    `with_tls` says that a route may use TLS to them, although their numbers and names do not suggest it.
     """
     service = facts.service(key)
     if service is None or not (used or service.status.load_balancer.ingress):
@@ -74,17 +84,30 @@ async def read(
         ports = tuple(port for port in ports if port.port in used or port.name in used)
     backends = [backend for port in ports[:PORTS_MAX] for backend in _sample(service, port, facts)]
     names = sorted({backend.pod for backend in backends})
-    lists = await asyncio.gather(*(_declared(client, namespace, name) for name in names))
-    declared = dict(zip(names, lists, strict=True))
+    documents = await asyncio.gather(*(_pod(client, namespace, name) for name in names))
+    pods = dict(zip(names, documents, strict=True))
     attempts = [
-        _try(client, namespace, backend, declared[backend.pod], web_requests=web_requests, behind_route=bool(used))
+        _try(
+            client, namespace, backend, pods[backend.pod], web_requests=web_requests, behind_route=bool(used), with_tls=with_tls
+        )
         for backend in backends
     ]
     tried = await asyncio.gather(*attempts)
-    if any(result.on_ip is Attempt.REFUSED for result in tried):
-        may_be_filtered = await _may_have_policies(client, namespace)
-        return tuple(replace(result, may_be_filtered=may_be_filtered) for result in tried)
-    return tuple(tried)
+    is_refused = any(result.on_ip is Attempt.REFUSED for result in tried)
+    hides_clients = web_requests and not used and service.spec.external_traffic_policy != "Local"
+    if not tried or not (is_refused or hides_clients):
+        return tuple(tried)
+    policies = await _policies(client, namespace)
+    results = []
+    for result in tried:
+        applicable = () if at(pods[result.pod], "spec.hostNetwork", default=False) else policies or ()
+        results.append(replace(result, may_be_filtered=is_refused and policies != (), policies=applicable))
+    return tuple(results)
+
+
+def suggests_tls(port: ServicePort) -> bool:
+    """Return whether a port's number or name stands for HTTPS, which is enough for Traefik to use it."""
+    return port.port == 443 or port.name.startswith("https")
 
 
 def only_routed(facts: Facts) -> list[str]:
@@ -133,13 +156,18 @@ def _backends(service: Service, port: ServicePort, facts: Facts) -> Iterator[_Ba
                 yield _Backend(port, pod.name, endpoint.node_name or "", endpoint.addresses[0], number)
 
 
-async def _declared(client: KubeClient, namespace: str, name: str) -> tuple[str, ...]:
-    """Return the container ports of a Pod and its sidecars, as 53/UDP; none if it cannot be read."""
+async def _pod(client: KubeClient, namespace: str, name: str) -> Mapping[str, Any]:
+    """Return a Pod; empty if it cannot be read."""
     try:
         pod = await client.get(PODS.raw(), name, namespace)
     except KubeError:
-        return ()
-    spec: Mapping[str, Any] = pod.document.get("spec") or {}
+        return {}
+    return pod.document
+
+
+def _declared(pod: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the container ports of a Pod and its sidecars, as 53/UDP."""
+    spec: Mapping[str, Any] = pod.get("spec") or {}
     ports = []
     for container in (*spec.get("containers", ()), *spec.get("initContainers", ())):
         ports += [f"{port['containerPort']}/{port.get('protocol', 'TCP')}" for port in container.get("ports", ())]
@@ -147,10 +175,20 @@ async def _declared(client: KubeClient, namespace: str, name: str) -> tuple[str,
 
 
 async def _try(
-    client: KubeClient, namespace: str, backend: _Backend, declared: tuple[str, ...], *, web_requests: bool, behind_route: bool
+    client: KubeClient,
+    namespace: str,
+    backend: _Backend,
+    pod: Mapping[str, Any],
+    *,
+    web_requests: bool,
+    behind_route: bool,
+    with_tls: bool,
 ) -> PodPort:
     port = backend.port
-    result = PodPort(f"{port.port}/{port.protocol}", backend.pod, backend.number, declared)
+    labels = at(pod, "metadata.labels", dict[str, str]())
+    result = PodPort(
+        f"{port.port}/{port.protocol}", backend.pod, backend.number, _declared(pod), address=backend.address, labels=labels
+    )
     if port.protocol != "TCP":
         return result
     is_web_port = behind_route or port.port in WEB_PORTS or port.name.startswith("http")
@@ -162,9 +200,10 @@ async def _try(
             return replace(result, on_localhost=await on_localhost)
         on_localhost.cancel()  # It would wait for a refusal.
         await asyncio.wait([on_localhost])
-        if behind_route and not plain.understood:
-            with_tls = await _on_ip(client, namespace, backend, "https")
-            return replace(result, only_https=with_tls.understood)
+        may_get_tls = with_tls or suggests_tls(port)
+        if behind_route and (may_get_tls or not plain.understood):
+            secure = await _on_ip(client, namespace, backend, "https")
+            return replace(result, only_https=secure.understood and not plain.understood, only_http=secure.lacks_tls)
         return result
     result = replace(result, on_localhost=await _on_localhost(client, namespace, backend))
     if result.on_localhost is Attempt.REFUSED:
@@ -198,7 +237,7 @@ async def _on_ip(client: KubeClient, namespace: str, backend: _Backend, scheme: 
         return _Reply(Attempt.NO_RESULT)
     except KubeError as error:
         if error.reason:  # The Pod's own error page has none.
-            return _Reply(_from_proxy(error, backend))
+            return _Reply(_from_proxy(error, backend), lacks_tls=any(words in error.message for words in _NOT_TLS))
         return _Reply(Attempt.ACCEPTED, error.status) if 300 <= error.status < 500 else _Reply(Attempt.NO_RESULT)
 
 
@@ -213,9 +252,9 @@ def _from_proxy(error: KubeError, backend: _Backend) -> Attempt:
     return Attempt.ACCEPTED if connected else Attempt.NO_RESULT
 
 
-async def _may_have_policies(client: KubeClient, namespace: str) -> bool:
+async def _policies(client: KubeClient, namespace: str) -> tuple[RawObject, ...] | None:
     try:
         listing = await client.list_all(NETWORK_POLICIES, namespace=namespace)
     except KubeError:
-        return True
-    return bool(listing.items)
+        return None
+    return tuple(listing.items)

@@ -113,8 +113,21 @@ async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namesp
             if backend.kind == "Service":
                 used.setdefault(backend.key, set()).add(backend.port)
     keys = list(used)[:BACKENDS_MAX]
-    tried = await asyncio.gather(*(pod_ports.read(client, facts, key, used[key], web_requests=web_requests) for key in keys))
+    attempts = [
+        pod_ports.read(client, facts, key, used[key], web_requests=web_requests, with_tls=_names_tls(key, survey, facts))
+        for key in keys
+    ]
+    tried = await asyncio.gather(*attempts)
     for key in keys:
         facts = await pending_pods.read(client, facts, key)
     with_pods = await environment.read(client, facts)
     return replace(facts, pod_ports=dict(zip(keys, tried, strict=True)), environment=with_pods.environment)
+
+
+def _names_tls(key: str, survey: Survey, facts: Facts) -> bool:
+    """Return whether an annotation of a backend's Service, or of an Ingress, names a protocol with TLS."""
+    values = [value for route in survey.routes if isinstance(route, Ingress) for value in route.annotations.values()]
+    service = facts.service(key)
+    if service is not None and service.metadata.annotations:
+        values += service.metadata.annotations.values()
+    return any(value.lower() in {"https", "grpcs"} for value in values)

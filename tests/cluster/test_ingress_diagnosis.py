@@ -36,6 +36,7 @@ CASES = {
     "port": ("{selector: {app: backend}, ports: [{port: 8080, targetPort: 80}]}", 404, {"LB204"}),
     "closed": ("{selector: {app: backend}, ports: [{port: 80, targetPort: 3000}]}", 502, {"LB067"}),
     "tls": ("{selector: {app: tls}, ports: [{port: 80, targetPort: 8443}]}", 400, {"LB212"}),
+    "plain": ("{selector: {app: backend}, ports: [{name: https, port: 80}]}", 500, {"LB217"}),
 }
 """By name: the backend's Service, the status that a client gets, and the codes of `explain`."""
 TLS_SERVER = """
@@ -66,6 +67,10 @@ def test_explain_and_probe_agree_with_what_traefik_answers(cluster: Cluster) -> 
     def codes_of(name: str) -> set[str]:
         return set(re.findall(r"LB\d{3}", cluster.lbctl("explain", f"ingress/{name}").stdout))
 
+    def probed_codes(name: str) -> set[str]:
+        probed = cluster.execute("client", "lbctl", "probe", f"ingress/{name}", *cluster.lbctl_flags())
+        return set(re.findall(r"LB\d{3}", probed.stdout))
+
     def check(name: str, status: int, codes: set[str]) -> None:
         wait_for(lambda: status_of(name) == status, f"status {status} for {name}", retry=CommandError)
         # On a busy machine, a Pod may not answer within lbctl's limit.
@@ -73,8 +78,13 @@ def test_explain_and_probe_agree_with_what_traefik_answers(cluster: Cluster) -> 
         probed = cluster.execute("client", "lbctl", "probe", f"ingress/{name}", *cluster.lbctl_flags())
         assert f"answers {status}" in probed.stdout, probed.stdout + probed.stderr
         assert probed.returncode == (1 if codes else 0), probed.stdout
+        if name in {"tls", "plain"}:
+            wait_for(lambda: codes <= probed_codes(name), f"the codes {codes} from a probe of {name}")
 
     for name, (_, status, codes) in CASES.items():
         check(name, status, codes)
+    cluster.kubectl("annotate", "service/plain", "traefik.ingress.kubernetes.io/service.serversscheme=http")  # As advised.
+    wait_for(lambda: status_of("plain") == 200, "status 200 with the annotation", retry=CommandError)
+    assert codes_of("plain") == set()
     cluster.kubectl("delete", "ingress", *CASES)
     cluster.kubectl("delete", "--ignore-not-found", "--filename", INGRESS_MANIFEST)

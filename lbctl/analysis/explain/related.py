@@ -22,7 +22,7 @@ from lbctl.analysis.explain.explanation import Explanation, Step, with_causes
 from lbctl.analysis.explain.service_causes import SHOWN_MAX, Cause, Label
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_paths
-from lbctl.analysis.services import endpoints, pod_ports
+from lbctl.analysis.services import endpoints, network_policies, pod_ports
 from lbctl.analysis.services.announcements import announcers, condition
 from lbctl.facts.model import Facts
 
@@ -60,6 +60,9 @@ def _hints(explanation: Explanation, facts: Facts) -> Iterator[Step]:
     for note in islice(notes, SHOWN_MAX):
         if note not in explanation.sentence:
             yield Step("routes", note, "/status")
+    for suspect in network_policies.source_filters(view, facts):
+        if suspect.text not in explanation.sentence:
+            yield Step("clients", f"{suspect.text}; if connections fail, set it to Local", "NetworkPolicy")
     annotations = view.metadata.annotations or {}
     for key, value in annotations.items():
         if _PROXY_PROTOCOL.search(key) and value.lower() not in {"", "false", "none"}:
@@ -75,6 +78,9 @@ def _located(probed: Finding, explanation: Explanation, facts: Facts) -> Finding
     for finding in (*explanation.findings, *explanation.warnings):
         if finding.port == probed.port:
             return finding
+    view = facts.service(explanation.service)
+    if view is not None and (suspect := network_policies.source_filter(view, probed.port, facts)):
+        return replace(suspect, advisory=probed.advisory)
     if not pod_ports.is_open(explanation.service, probed.port, facts):
         return probed
     advice = (

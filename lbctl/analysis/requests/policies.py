@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from config.selectors import matches
-from lbctl.documents.trees import at, objects_at
+from lbctl.analysis.services import network_policies
+from lbctl.documents.trees import objects_at
 from lbctl.facts.model import Facts, PodInfo, labels_of
 from lbctl.routes.controllers import pods_of, target_ports
 from lbctl.routes.parse import selector
@@ -21,26 +22,14 @@ def blocking(
         return []
     namespace = service.metadata.namespace
     local = [policy for policy in policies if policy.metadata.namespace == namespace]
-    inbound = [policy for policy in local if "Ingress" in at(policy.document, "spec.policyTypes", ["Ingress"])]
     numbers = target_ports(service, port, facts)
     for pod in pods_of(service, facts):
-        isolating = [policy for policy in inbound if matches(selector(policy.document, "spec.podSelector"), pod.labels)]
-        rules = [rule for policy in isolating for rule in objects_at(policy.document, "spec.ingress")]
-        for_port = [rule for rule in rules if _opens(rule, numbers)]
+        isolating = network_policies.isolating(local, pod.labels)
+        for_port = network_policies.rules_for(isolating, numbers)
         admitted = any(_admits(rule, namespace, client, facts) for rule in for_port for client in clients)
         if isolating and not admitted and not pod.host_network:
             return [policy.key for policy in isolating]
     return []
-
-
-def _opens(rule: Mapping[str, Any], numbers: Collection[int]) -> bool:
-    ports = objects_at(rule, "ports")
-    for port in ports:
-        first = at(port, "port", 0)
-        in_range = not first or any(first <= number <= at(port, "endPort", first) for number in numbers)
-        if in_range and at(port, "protocol", "TCP") == "TCP":
-            return True
-    return not ports or not numbers
 
 
 def _admits(rule: Mapping[str, Any], namespace: str, client: PodInfo, facts: Facts) -> bool:

@@ -196,6 +196,30 @@ def test_an_https_backend_fails_only_if_the_controller_is_known_to_send_plain_ht
     assert all(setting in finding.remedy for finding in path.findings)
 
 
+def annotated_https_port(scheme):
+    service = backend(ports=NAMED_HTTPS)
+    service["metadata"]["annotations"] = dict.fromkeys(TRAEFIK_TLS, scheme) if scheme else {}
+    return service, endpoints("shop") | {"ports": NAMED_HTTPS}
+
+
+@pytest.mark.parametrize(
+    ("changes", "fails"),
+    [
+        (["Ingress"], False),
+        (["Ingress", *annotated_https_port("")], True),
+        (["Ingress", *annotated_https_port("http")], False),
+        (["Ingress", NGINX, *annotated_https_port("")], False),
+        (["Ingress", NGINX, ingress(annotations=NGINX_TLS)], True),
+        (["HTTPRoute", *annotated_https_port("")], False),
+    ],
+)
+def test_a_plain_backend_fails_only_if_the_controller_is_known_to_use_tls(changes, fails):
+    survey, facts = site(*changes)
+    tried = PodPort("80/TCP", "shop", 8080, on_ip=Attempt.ACCEPTED, only_http=True)
+    path = follow(survey, replace(facts, pod_ports={"default/shop": (tried,)}))
+    assert [finding.code for finding in path.findings] == (["LB217"] if fails else [])
+
+
 def test_a_foreign_ip_that_the_controller_is_told_to_publish_is_no_failure():
     path = follow(*site("Ingress", ingress(address="203.0.113.1"), traefik(f"{PROVIDER}.ingressendpoint.ip=203.0.113.1")))
     assert (path.status, path.findings) == ("UNKNOWN", [])

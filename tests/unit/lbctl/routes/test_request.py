@@ -10,10 +10,12 @@ import pytest
 import trustme
 
 from lbctl.__main__ import main
+from lbctl.analysis.findings import Finding
 from lbctl.analysis.requests.path import follow
 from lbctl.client_probe import request_probe
 from lbctl.client_probe.request import Exchange, Phase, send
 from lbctl.client_probe.request_verdict import judge
+from lbctl.client_probe.verdict import Verdict
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
 from tests.unit.lbctl.routes.sites import HOST, NODE_IP, front, ingress, matching_header, policy, site
@@ -148,3 +150,19 @@ def test_a_name_that_misses_the_controller_is_a_warning_unless_lbctl_made_it_up(
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=200), survey, follow(survey, facts), made_up=True)
     assert verdict.status == status
     assert (f"instead of {NODE_IP}" in verdict.summary) == bool(resolved)
+
+
+@pytest.mark.parametrize("answer", [OK, b"HTTP/1.1 404 \r\n\r\n", b""])
+async def test_a_fault_of_the_network_is_the_cause_whatever_answers(answer):
+    conflict = Finding("LB071", "2 hosts answer ARP")
+    async with serving(answer) as (port, _):
+        survey, facts = site("Ingress", ingress(host="", address="127.0.0.1"), front("127.0.0.1", ports=[{"port": port}]))
+        network = {("127.0.0.1", port): Verdict("FAIL", "", (conflict,))}
+        report = await asyncio.to_thread(request_probe.run, survey, facts, port, 60, lambda *tried: network[tried])
+    assert (report.verdict.status, report.verdict.findings) == ("FAIL", (conflict,))
+
+
+def test_an_answer_does_not_prove_that_the_controller_sent_it():
+    survey, facts = site(f"http://{HOST}")
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=404), survey, follow(survey, facts), made_up=False)
+    assert [finding.text for finding in verdict.findings] == ["the controller's IP accepts connections, but the request fails"]
