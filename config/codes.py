@@ -679,6 +679,16 @@ _ALL: Final = (
         ("NO_BGP_PEER",),
     ),
     Code(
+        "LB094",
+        "Node cut off from the Pod network",
+        "No Pod of another node answers this node, although such Pods answer other nodes. Connections fail if they pass from "
+        "this node or its Pods to a Pod elsewhere. No IP moves for this.",
+        "Check the node's CNI: its daemon, its tunnel device, its routes to other nodes' Pods, and any firewall on the "
+        "tunnel's port. Until it is repaired, put the node into maintenance and drain it.",
+        Symptom.TIMEOUT,
+        leads_to=("LB072",),
+    ),
+    Code(
         "LB096",
         "The CNI bypasses redirects between Pods",
         "Cilium and Antrea forward and translate the Pods' packets themselves, so these do not reach the speaker's rules. Such "

@@ -236,6 +236,7 @@ class NodeSpec(ApiStruct, frozen=True, kw_only=True):
     pod_cidr: str = msgspec.field(default="", name="podCIDR")
     unschedulable: bool = False
     taints: tuple[Taint, ...] | None = None
+    pod_cidrs: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
 
 
 class NodeStatus(ApiStruct, frozen=True, kw_only=True):

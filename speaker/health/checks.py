@@ -25,8 +25,11 @@ from speaker.health.datapath.probes import Notify
 from speaker.health.datapath.traces import Reach, TraceResults
 from speaker.health.datapath.verdicts import Verdicts
 from speaker.health.exchange import HealthExchange
+from speaker.health.impairments import Impairment, ImpairmentKind
 from speaker.health.kube_proxy import ProxyCheck, Result
 from speaker.health.messages import Message, ProbeFailed, ProbePassed, ProbeRequest
+from speaker.health.pod_network.runner import PodNetworkRunner
+from speaker.health.pod_network.sockets import PodPingSocket, SendPodPing
 from speaker.health.proxy_client import ProxyClient
 from speaker.health.reliability import Reliability
 from speaker.health.report import KubeProxyState
@@ -58,6 +61,7 @@ class HealthChecker:
         proxy: ProxyClient,
         open_sockets: Callable[[], DataPathSockets],
         uptime_s: float,
+        ping_pod: SendPodPing = PodPingSocket,
     ) -> None:
         self.proxy_known = asyncio.Event()
         self.carrier_known = asyncio.Event()
@@ -89,6 +93,7 @@ class HealthChecker:
         """The cached probe groups by scope; None when they must be built again."""
         self._timer = Timer(self._publish)
         self.reliability = Reliability(exchange, open_sockets, self._on_impairments_changed)
+        self.pod_network = PodNetworkRunner(exchange, observer, ping_pod, uptime_s, dirty.set)
         exchange.on_message.append(self._received)
         observer.stores.nodes.follow(is_not_ready, self._on_readiness_changed)
 
@@ -138,9 +143,16 @@ class HealthChecker:
         """Whether a Service proxy has answered on this node."""
         return self._proxy.seen
 
+    @property
+    def impairments(self) -> Mapping[ImpairmentKind, Impairment]:
+        """What makes this node unreliable although it works."""
+        return {**self.reliability.impairments, **self.pod_network.impairments}
+
     def probe_status(self) -> ProbesStatus:
         """Return the state of this speaker's probes for /status."""
-        return status.write_probes(self._prober.observed(), ever_answered=bool(self._probed))
+        probes = status.write_probes(self._prober.observed(), ever_answered=bool(self._probed))
+        probes.pod_network = self.pod_network.states()
+        return probes
 
     async def poll_kube_proxy(self) -> None:
         """Check kube-proxy until cancelled."""

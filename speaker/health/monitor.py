@@ -75,7 +75,7 @@ class HealthMonitor:
         self._on_snapshot(world)
         if self._checks is not None and self._exchange is not None:
             self._checks.sync()
-            self._report_impairments(self._checks.reliability.impairments)
+            self._report_impairments(self._checks.impairments)
             self._publish_bgp(self._exchange, world, bgp_sessions)
         own = world.cluster.health.get(world.me)
         self._report(() if own is None else own.faults)
@@ -116,7 +116,7 @@ class HealthMonitor:
         return ProbesStatus() if self._checks is None else self._checks.probe_status()
 
     def impairment_status(self) -> Mapping[str, ImpairmentStatus]:
-        """Return this node's link flapping, packet loss and CPU starvation, if any, for /status."""
+        """Return this node's impairments, if any, for /status."""
         return {
             kind.value: ImpairmentStatus(detail=impairment.detail, remedy=impairment.remedy, ranks_last=impairment.ranks_last)
             for kind, impairment in self._impairments.items()

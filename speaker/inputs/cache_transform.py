@@ -43,6 +43,9 @@ SHUTTING_DOWN: Final = "node is shutting down"
 DRAINING_TAINTS: Final = ("ToBeDeletedByClusterAutoscaler", "node.kubernetes.io/out-of-service")
 API_SERVERS: Final = ObjectKey("default/kubernetes")
 """The EndpointSlice in which each API server lists its own address."""
+SAMPLED_PODS: Final = 2
+"""How many Pods of an EndpointSlice keep their IP without traffic steering. For any node, one of them is on another."""
+_SOME_POD: Final = ObjectReference(kind="Pod")
 
 
 def service(view: Service) -> Service:
@@ -94,6 +97,21 @@ def endpoint_slice(view: EndpointSlice) -> EndpointSlice:
     )
 
 
+def endpoint_slice_with_sample(view: EndpointSlice) -> EndpointSlice:
+    """Like endpoint_slice(), with the addresses of a few ready Pods on different nodes, for the Pod network check."""
+    reduced = endpoint_slice(view)
+    endpoints = list(reduced.endpoints or ())
+    sampled_nodes: set[str | None] = set()
+    for index, endpoint in enumerate(view.endpoints or ()):
+        if len(sampled_nodes) == SAMPLED_PODS:
+            break
+        is_pod = endpoint.target_ref is not None and endpoint.target_ref.kind == "Pod"
+        if is_pod and endpoint.is_ready and endpoint.node_name not in sampled_nodes:
+            sampled_nodes.add(endpoint.node_name)
+            endpoints[index] = replace(endpoints[index], addresses=endpoint.addresses[:1], target_ref=_SOME_POD)
+    return replace(reduced, endpoints=tuple(endpoints))
+
+
 def endpoint_slice_with_addresses(view: EndpointSlice) -> EndpointSlice:
     """Like endpoint_slice(), with the addresses, the Pods' names and the hints that traffic steering needs."""
     endpoints = []
@@ -116,7 +134,7 @@ def _endpoint(node: str | None, conditions: EndpointConditions) -> Endpoint:
 
 
 def node(view: Node) -> Node:
-    """Return a copy of a Node for the cache, reduced to its labels, addresses, and the conditions and taints that elections read."""
+    """Return a copy of a Node for the cache, reduced to its labels, addresses, Pod CIDRs, and some conditions and taints."""
     all_conditions = view.status.conditions or ()
     conditions = tuple(_condition(condition) for condition in all_conditions if condition.type in {NETWORK_UNAVAILABLE, READY})
     all_taints = view.spec.taints or ()
@@ -125,7 +143,7 @@ def node(view: Node) -> Node:
     maintenance = {MAINTENANCE: ""} if MAINTENANCE in annotations else None
     return Node(
         metadata=_metadata(view.metadata, view.metadata.labels, maintenance),
-        spec=NodeSpec(taints=taints),
+        spec=NodeSpec(taints=taints, pod_cidrs=view.spec.pod_cidrs),
         status=NodeStatus(addresses=view.status.addresses, conditions=conditions),
     )
 
@@ -165,6 +183,7 @@ def _metadata(
 
 SERVICES: Final = resources.SERVICES.reduced(service)
 ENDPOINT_SLICES: Final = resources.ENDPOINT_SLICES.reduced(endpoint_slice)
+ENDPOINT_SLICES_WITH_SAMPLE: Final = resources.ENDPOINT_SLICES.reduced(endpoint_slice_with_sample)
 ENDPOINT_SLICES_WITH_ADDRESSES: Final = resources.ENDPOINT_SLICES.reduced(endpoint_slice_with_addresses)
 NODES: Final = resources.NODES.reduced(node)
 NAMESPACES: Final = resources.NAMESPACES.reduced(namespace)

@@ -23,6 +23,7 @@ from speaker.inputs.stores import (
     config_fingerprint,
     namespace_fingerprint,
     node_fingerprint,
+    sampled_slice_fingerprint,
     service_fingerprint,
     slice_fingerprint,
 )
@@ -95,14 +96,16 @@ class ApiSubsystem:
         stores = self.stores
         namespace = self._context.namespace
         if self._context.settings.traffic_steering:
-            # Only traffic steering needs the Pods' IPs. Otherwise the cache drops them, to save memory.
+            # Only traffic steering needs all Pods' IPs. Otherwise the cache drops most, to save memory.
             slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
+            fingerprint = slice_fingerprint
         else:
-            slices = cache_transform.ENDPOINT_SLICES
+            slices = cache_transform.ENDPOINT_SLICES_WITH_SAMPLE
+            fingerprint = sampled_slice_fingerprint
         # Services and EndpointSlices change most often, so their events are read in batches, to save CPU.
         watches = {
             "services": self.watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
-            "endpointslices": self.watch(slices, stores.slices, slice_fingerprint, batched=True),
+            "endpointslices": self.watch(slices, stores.slices, fingerprint, batched=True),
             "nodes": self.watch(cache_transform.NODES, stores.nodes, node_fingerprint),
             "namespaces": self.watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
             "ipaddresspools": self.watch(resources.IP_ADDRESS_POOLS, stores.pools, config_fingerprint, namespace=namespace),

@@ -20,6 +20,8 @@ from speaker.health.impairments import ImpairmentKind
 
 _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
 """Failed checks that may be intentional."""
+_CODES: Mapping[str, str] = {ImpairmentKind.SPEAKER_STARVED: "LB181", ImpairmentKind.POD_NETWORK_UNREACHABLE: "LB094"}
+"""The codes of the impairments that are not about the node's link."""
 
 
 @lru_cache(maxsize=2)
@@ -57,8 +59,9 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 
 @lru_cache(maxsize=2)
 def forwarding(facts: Facts) -> frozenset[str]:
-    """Return the nodes without a fault through which the data path probes pass."""
-    return frozenset(name for name, node in health(facts).items() if not node.faults and name not in unverified(facts))
+    """Return the nodes without a fault through which the data path probes pass, and not only to their own Pods."""
+    faultless = [name for name, node in health(facts).items() if not node.faults and name not in unverified(facts)]
+    return frozenset(name for name in faultless if ImpairmentKind.POD_NETWORK_UNREACHABLE not in _impairments(name, facts))
 
 
 def not_checked(facts: Facts) -> list[str]:
@@ -119,7 +122,7 @@ def _impairments(name: str, facts: Facts) -> Mapping[str, ImpairmentStatus]:
 def with_bad_link(facts: Facts) -> frozenset[str]:
     """Return the nodes whose link flaps or loses packets. Such a node's own speaker may not have responded."""
     ranked_last = [name for name, node in health(facts).items() if UNRELIABLE_LINK in node.faults]
-    reporting = [name for name in facts.speakers if _impairments(name, facts).keys() - {ImpairmentKind.SPEAKER_STARVED}]
+    reporting = [name for name in facts.speakers if _impairments(name, facts).keys() - _CODES.keys()]
     return frozenset(ranked_last).union(reporting)
 
 
@@ -128,9 +131,10 @@ def findings(facts: Facts) -> Iterator[Finding]:
     for name, node in health(facts).items():
         failed_checks = problems(node)
         for kind, impairment in _impairments(name, facts).items():
-            code = "LB181" if kind == ImpairmentKind.SPEAKER_STARVED else "LB180"
+            code = _CODES.get(kind, "LB180")
+            harms_clients = impairment.ranks_last or kind == ImpairmentKind.POD_NETWORK_UNREACHABLE
             text = f"Node {name}: {impairment.detail}."
-            yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last).seen_at(name, kind)
+            yield Finding(code, text, impairment.remedy, advisory=not harms_clients).seen_at(name, kind)
             if impairment.ranks_last:  # Name it only once.
                 failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
         if failed_checks:

@@ -53,7 +53,7 @@ class PingSockets:
         ping = self._open(address, socket.SOCK_RAW, _ICMP[address.version])
         with suppress(OSError):  # No route: a CNI may have withdrawn it.
             ping.connect((str(address), 0))
-            ping.send(_echo_request(address.version, self._identifier))
+            ping.send(echo_request(address.version, self._identifier))
             self._sent[ping] = address
         for port in ports:
             tcp = self._open(address, socket.SOCK_STREAM)
@@ -73,7 +73,8 @@ class PingSockets:
         self._opened.close()
 
 
-def _echo_request(version: int, identifier: int) -> bytes:
+def echo_request(version: int, identifier: int) -> bytes:
+    """Return an ICMP echo request without payload, for a raw socket."""
     if version == 6:
         return struct.pack("!BxHHxx", _ECHO_REQUEST_V6, 0, identifier)  # The kernel computes the checksum.
     checksum = 0xFFFF - (_ECHO_REQUEST_V4 << 8) - identifier  # All other fields are zero.

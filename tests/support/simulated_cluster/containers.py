@@ -88,6 +88,7 @@ class SpeakerContainer:
             data_path_probes=partial(sockets.DataPathProbes, place),
             steering_probes=partial(sockets.SteeringPort, place),
             host_probes=partial(sockets.HostPings, place),
+            ping_pod=partial(sockets.PodPing, place),
             programs=sidecar,
             programs_can_bind_to_device=lambda: True,
             router_probes=sidecar.connect,

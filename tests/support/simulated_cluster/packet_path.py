@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from ipaddress import ip_network
 from typing import Protocol
 
 from config.model import IPAddress
@@ -126,6 +127,24 @@ class PacketPath:
             self.watcher.sent_to_backend(packet, trip)
         return trip
 
+    def ping(self, node: Node, address: IPAddress) -> IPAddress | None:
+        """Return who replies to a node's ping for another node or a Pod, or sends an ICMP error."""
+        pod = self._control_plane.pods_by_ip.get(address)
+        if pod is None:
+            host, network = self._switch.port_of(address)
+            return address if self._switch.passes(node, host, network) else None
+        if node.quirks.lacks_pod_network:
+            return FIRST.address("r1", address.version)
+        if not self._switch.passes(node, pod.node) or not node.shares_pod_network_with(pod.node):
+            return None
+        match pod.node.quirks.ping_policy:
+            case "accept":
+                return address
+            case "reject":  # From the node's address on the tunnel.
+                return next(network[0] for network in map(ip_network, pod.node.pod_networks) if address in network)
+            case "drop":
+                return None
+
     def _reach_pod(self, packet: Packet, sender: Host, trip: Trip, hook: str, rules: ProxyRules) -> Trip:
         node = trip.nodes[-1]
         if tracked := self.tracked(node, packet):
@@ -136,7 +155,7 @@ class PacketPath:
             self._choose_endpoint(packet, trip, hook, rules)
         if trip.pod is None:
             return trip
-        if not self._switch.passes(node, trip.pod.node):
+        if not self._switch.passes(node, trip.pod.node) or not node.shares_pod_network_with(trip.pod.node):
             trip.loss = Loss.SILENT_POD
         elif self._switch.loses_exchange(node, trip.pod.node) or self._switch.loses(node, sender):
             trip.loss = Loss.BAD_LINK

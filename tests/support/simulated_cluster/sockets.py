@@ -1,4 +1,4 @@
-"""A speaker's packet sockets: for ARP and NDP, and for its three kinds of probes."""
+"""A speaker's packet sockets: for ARP and NDP, and for its probes."""
 
 from __future__ import annotations
 
@@ -243,6 +243,19 @@ class HostPings:
 
     def answered(self) -> bool:
         return self._answered_at <= self._place.world.now
+
+    def close(self) -> None:
+        pass
+
+
+class PodPing:
+    """A PodPing. No bad link loses it."""
+
+    def __init__(self, place: Place, address: IPAddress) -> None:
+        self._sender = place.packet_path.ping(place.node, address)
+
+    def senders(self) -> list[IPAddress]:
+        return [] if self._sender is None else [self._sender]
 
     def close(self) -> None:
         pass
