@@ -20,11 +20,12 @@ from msgspec.structs import replace
 from config.model import BgpAdvertisement, Community, IPAddress, NodeName, PeerName, ServiceKey
 from config.problem import Problem
 from speaker.bgp.advertising.draining import Withdrawals, withdrawals
-from speaker.bgp.advertising.eligibility import applicable_advertisements, peers_of_node
+from speaker.bgp.advertising.eligibility import applicable_advertisements, listed_peers, peers_of_node
 from speaker.bgp.advertising.service_options import requested_communities
 from speaker.bgp.model import Family, Prefix
 from speaker.bgp.peers.neighbors import RESERVED_AS, Peering
 from speaker.decide.election import Ineligible, valid_addresses
+from speaker.decide.peer_table import Routes, routes, routes_at
 from speaker.decide.penalties import preempt_delays
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Service, TrafficPolicy
@@ -111,7 +112,7 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
 
     service_communities, problems = requested_communities(service, advertisements, cluster.config)
     endpoints = service.ready_nodes.get(me, 0) if service.policy is TrafficPolicy.LOCAL else 0
-    is_backup = _offers_backup_routes(cluster, me)
+    is_backup = _offers_backup_routes(cluster, me) and _has_primary_route(service, cluster)
     offers: dict[Offer, None] = {}
     for advertisement in advertisements:
         for address in valid_addresses(service, cluster):
@@ -132,9 +133,25 @@ def decide(service: Service, cluster: Cluster, me: NodeName) -> BgpDecision:
 
 
 def _offers_backup_routes(cluster: Cluster, me: NodeName) -> bool:
-    """Return whether this node is in its preempt delay. It keeps its routes, so that a router can fall back to them at once."""
+    """Return whether a node is in its preempt delay. It keeps its routes, so that a router can fall back to them at once."""
     delay = preempt_delays(cluster).get(me)
     return delay is not None and delay.covers_routes
+
+
+def _has_primary_route(service: Service, cluster: Cluster) -> bool:
+    """Return whether a live node that does not wait advertises a Service.
+
+    Otherwise the only better routes are those of dead nodes, which a router keeps until its hold time ends.
+    """
+    nodes = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else cluster.nodes
+    for node in nodes:
+        if _offers_backup_routes(cluster, node) or node not in cluster.nodes or routes(node, cluster) is Routes.NONE:
+            continue
+        withdrawn = withdrawals(service, cluster, node)
+        peers = [peer for peer in listed_peers(service, cluster, node) if peer.name not in withdrawn]
+        if any(routes_at(peer, node, cluster) is not Routes.NONE for peer in peers):
+            return True
+    return False
 
 
 def _limited_to(advertisements: Iterable[BgpAdvertisement], peers: frozenset[PeerName]) -> tuple[BgpAdvertisement, ...]:
