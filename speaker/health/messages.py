@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from config.model import InterfaceName, NodeName, ServiceKey
-from speaker.decide.health import Fault
+from speaker.decide.health import Fault, PreemptDelay
 from speaker.health.tally import Tally
 
 
@@ -102,8 +102,24 @@ class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
     """A peer's refusal to answer ARP and NDP for a node whose speaker restarts."""
 
 
+class PredecessorLeft(msgspec.Struct, frozen=True, tag="predecessor-left/v1"):
+    """Tells a speaker how long ago the previous one on its node left, and with which preempt delay. Older releases ignore it."""
+
+    age_s: float
+    preempt_delay: PreemptDelay | None = None
+
+
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed
-Message = ProbeMessage | LinkQuery | LinkReport | PodNetworkQuery | PodNetworkReport | StandInRequest | StandInRejected
+Message = (
+    ProbeMessage
+    | LinkQuery
+    | LinkReport
+    | PodNetworkQuery
+    | PodNetworkReport
+    | StandInRequest
+    | StandInRejected
+    | PredecessorLeft
+)
 _DECODER = msgspec.json.Decoder(tuple[NodeName, Message])
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Callable
 from typing import Final
 
 from config.model import NodeName
@@ -13,10 +14,12 @@ from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
+from speaker.health import messages, report
 from speaker.health.boot import STARTING
 from speaker.health.damping import HOLD_DOWN_MAX_S
 from speaker.health.dropouts import Dropouts
 from speaker.health.exchange import HealthExchange
+from speaker.health.predecessors import Predecessors, ran_since_boot
 from speaker.health.preempt import PreemptTimer
 from speaker.health.reliability import Reliability
 
@@ -26,11 +29,21 @@ _AWAY_POLL_S: Final = 1.0
 class PreemptRunner:
     """Runs the delay before this node takes IPs back after a boot or repeated outages. Call update() with each snapshot."""
 
-    def __init__(self, exchange: HealthExchange, link: Reliability, delay_s: float, *, has_just_booted: bool) -> None:
+    def __init__(
+        self,
+        exchange: HealthExchange,
+        link: Reliability,
+        delay_s: float,
+        *,
+        has_just_booted: bool,
+        uptime_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
         self._exchange = exchange
         self._membership = exchange.membership
         self._link = link
-        self._longest_s = max(delay_s, HOLD_DOWN_MAX_S)
+        self._delay_s = delay_s
+        self._uptime_s = uptime_s
+        self._predecessors = Predecessors()
         self._now = asyncio.get_running_loop().time
         self._delay = PreemptTimer(delay_s, has_just_booted=has_just_booted)
         self._dropouts = Dropouts(self._membership.peers)
@@ -39,7 +52,9 @@ class PreemptRunner:
         self._knows_predecessor = False
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
         self._timer = Timer(self.update)
+        exchange.on_message.append(self._on_message)
         self._membership.listeners.append(self._on_event)
+        self._membership.listeners.append(self._follow_replacements)
         self._membership.on_declared_dead.append(self._on_declared_dead)
         link.listeners.append(self.update)
         self._publish()
@@ -50,6 +65,21 @@ class PreemptRunner:
                 self._dropouts.on_member_missed(NodeName(event.member.name), self._now())
             case effects.Joined(member=member) if member.name in self._membership.peers.out_of_touch():
                 self._dropouts.on_member_missed(NodeName(member.name), self._now())
+
+    def _follow_replacements(self, event: MemberEvent) -> None:
+        match event:
+            case effects.Left(member=member, cause=cause) if cause is not effects.Cause.FAILED:
+                self._predecessors.on_left(NodeName(member.name), report.decode(member.meta), self._now())
+            case effects.Joined(member=member):
+                node = NodeName(member.name)
+                message = self._predecessors.on_joined(node, self._exchange.reports.get(node), self._now())
+                if message is not None:
+                    self._exchange.send(node, message)
+
+    def _on_message(self, _sender: NodeName, message: messages.Message) -> None:
+        if isinstance(message, messages.PredecessorLeft) and ran_since_boot(message, self._uptime_s()):
+            self._resume(message.preempt_delay, self._now())
+            self.update()
 
     def _on_declared_dead(self) -> None:
         now = self._now()
@@ -62,6 +92,7 @@ class PreemptRunner:
         """Update the preempt delay from the members, the link and the time."""
         now = self._now()
         self._resume_predecessor(now)
+        self._predecessors.expire(now)
         self._dropouts.update(
             now,
             has_carrier=self._link.memberlist_has_carrier,
@@ -98,14 +129,20 @@ class PreemptRunner:
     def _resume_predecessor(self, now: float) -> None:
         """Continue the previous speaker's preempt delay, once a peer has relayed that speaker's last health report."""
         last_report = self._exchange.predecessor
-        if self._knows_predecessor or last_report is None or last_report.stopping is Stopping.MAY_SHUT_DOWN:
+        if last_report is not None and last_report.stopping is not Stopping.MAY_SHUT_DOWN:
+            self._resume(last_report.preempt_delay, now)
+
+    def _resume(self, last: PreemptDelay | None, now: float) -> None:
+        if self._knows_predecessor:
             return
         self._knows_predecessor = True
-        last = last_report.preempt_delay
         if last is None:
             self._delay.resume(None, math.inf)
         elif last.ends_at != UNKNOWN_END:
-            left_s = min(last.ends_at - time.time(), self._longest_s)  # The clock may have been set back.
+            longest_s = self._delay_s
+            if last.state is PreemptState.AFTER_DROPOUTS:
+                longest_s = max(longest_s, HOLD_DOWN_MAX_S)
+            left_s = min(last.ends_at - time.time(), longest_s)  # The clock may have been set back.
             self._delay.resume(last.state, now + left_s)
             self._covers_routes = last.covers_routes
             self._place = last.place

@@ -160,7 +160,8 @@ class MembershipSubsystem(Follower):
             return None
         edges = self._context.edges
         has_just_booted = edges.uptime_s() < LATE_STARTUP_S and edges.claim_first_start()
-        return PreemptRunner(self.exchange, self.checks.reliability, delay_s, has_just_booted=has_just_booted)
+        link = self.checks.reliability
+        return PreemptRunner(self.exchange, link, delay_s, has_just_booted=has_just_booted, uptime_s=edges.uptime_s)
 
     def _new_api_membership(self) -> ApiMembership | None:
         """Return the membership that is derived from Pods and Nodes; None unless node health runs without memberlist."""

@@ -1,11 +1,15 @@
 """A node waits before it takes IPs back after a boot or repeated outages, but only while another node serves them."""
 
 import asyncio
+import time
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 
 from speaker.decide.health import Rules
+from speaker.health import preempt_runner
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.run import run_script
@@ -135,6 +139,48 @@ def test_a_replaced_speaker_passes_its_delay_on():
     simulate(script)
 
 
+def test_a_rollout_without_stand_ins_is_no_boot():
+    async def script(stage):
+        stage.cluster.nodes["n1"].booted_at = stage.world.now - 120
+        await stage.play(story.ReplaceSpeaker(node="n1", seconds=0))
+        await asyncio.sleep(50)
+
+    routed = story.Ip(host=67, mode="bgp-graceful", policy="Local", workloads=("web",))
+    layout = story.Layout(nodes=3, recommended=False, ips=(routed,), web_on=NODES)
+    assert not run_script(layout, script, flags=["--disable-stand-in"]).breaks
+
+
+def test_a_reboot_right_after_the_speaker_has_left_is_a_boot():
+    async def script(controls, owners):
+        n1 = controls.node("n1")
+        await controls.delete_speaker(n1)
+        await reboot(controls, n1)
+        await asyncio.sleep(30)
+        assert n1 not in owners.current.values()
+
+    simulate(script, flags=["--disable-stand-in"])
+
+
+@pytest.mark.parametrize(("step_s", "ends_by_s"), [(0, 42), (-3600, 54)])
+def test_the_delay_is_passed_on_without_a_stand_in_and_a_clock_step_at_most_restarts_it(step_s, ends_by_s):
+    async def script(controls, owners):
+        n1 = controls.node("n1")
+        await reboot(controls, n1)
+        synced_at = controls.world.now
+        await asyncio.sleep(10)
+        wall_clock = time.time
+        stepped = SimpleNamespace(time=lambda: wall_clock() + step_s)
+        with patch.object(preempt_runner, "time", stepped):
+            await controls.delete_speaker(n1)
+            await controls.start_speaker(n1)
+            await asyncio.sleep(synced_at + 33 - controls.world.now)
+            assert n1 not in owners.current.values()
+            await asyncio.sleep(synced_at + ends_by_s - controls.world.now)
+            assert owners.current == owners.home
+
+    simulate(script, flags=["--disable-stand-in"])
+
+
 @pytest.mark.parametrize("mode", ["layer2", "bgp"])
 def test_the_only_node_with_all_pods_of_a_shared_ip_does_not_wait(mode):
     async def script(stage):
@@ -162,6 +208,40 @@ def test_a_router_uses_a_waiting_node_only_without_another():
 
     routed = story.Ip(host=66, mode="bgp", policy="Local", workloads=("web",))
     run_script(story.Layout(nodes=2, recommended=False, ips=(routed,)), script)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "web_on", "rebooted"),
+    [(2, ("n1", "n2"), ("n1",)), (3, ("n1", "n2"), ("n1",)), (4, ("n1", "n2", "n3"), ("n1", "n3"))],
+    ids=["two nodes", "the third has no Pod", "two nodes wait"],
+)
+def test_a_router_never_prefers_a_dead_node_to_one_that_waits(nodes, web_on, rebooted):
+    async def script(stage):
+        controls = Controls(stage)
+        for name in rebooted:
+            await reboot(controls, controls.node(name))
+        await asyncio.sleep(8)
+        assert first_hops(controls) == {"n2"}
+        controls.cluster.power_off(controls.node("n2"))
+        await asyncio.sleep(7)
+        assert first_hops(controls) == {"n2", *rebooted}
+
+    routed = story.Ip(host=66, mode="bgp", policy="Local", workloads=("web",))
+    run_script(story.Layout(nodes=nodes, recommended=True, ips=(routed,), web_on=web_on, default_hold_time=True), script)
+
+
+def test_a_pause_of_the_only_other_node_leaves_a_backup_route_unused():
+    async def script(stage):
+        controls = Controls(stage)
+        await reboot(controls, controls.node("n1"))
+        await asyncio.sleep(12)
+        stage.world.spawn(stage.play(story.Pause(node="n2", seconds=1.8)))
+        for _ in range(50):
+            await asyncio.sleep(0.1)
+            assert first_hops(controls) == {"n2"}
+
+    routed = story.Ip(host=66, mode="bgp", policy="Local", workloads=("web",))
+    run_script(story.Layout(nodes=3, recommended=True, ips=(routed,), default_hold_time=True), script)
 
 
 # Dropouts.

@@ -10,6 +10,7 @@ from speaker.decide.reason import Reason
 from speaker.health.boot_marker import claim_first_start
 from speaker.health.damping import STABLE_S
 from speaker.health.dropouts import MISSED_S, Dropouts
+from speaker.health.predecessors import Predecessors, ran_since_boot
 from speaker.health.preempt import PreemptTimer
 from speaker.health.report import HealthReport, cluster_health
 from tests.support.builders_speaker import a_service, a_world
@@ -161,3 +162,14 @@ def test_only_one_start_after_a_boot_is_the_first(tmp_path):
     assert claim_first_start(marker)
     assert not claim_first_start(marker)
     assert claim_first_start(tmp_path / "missing" / "started")
+
+
+@pytest.mark.parametrize(("uptime_s", "is_replacement"), [(120, True), (15, False), (21, False)])
+def test_a_speaker_is_a_replacement_only_if_the_previous_one_left_well_after_the_boot(uptime_s, is_replacement):
+    predecessors = Predecessors()
+    predecessors.on_left("a", HealthReport(), 100)
+    booting = HealthReport(preempt_delay=PreemptDelay(PreemptState.BOOTING))
+    assert predecessors.on_joined("b", booting, 120) is None
+    message = predecessors.on_joined("a", booting, 120)
+    assert ran_since_boot(message, uptime_s) is is_replacement
+    assert predecessors.on_joined("a", booting, 121) is None
