@@ -34,6 +34,9 @@ T = TypeVar("T", bound=KeyedObject)
 WATCH_S: Final = (27.0, 33.0)
 """The server ends each watch after a random time in this range, which proves that it is alive. The connection is reused."""
 LONG_WATCH_S: Final = (240.0, 480.0)
+SHORT_WATCH_S: Final = 2.0
+"""The length of the watches while a reader must notice a hang within seconds."""
+SHORT_WATCH_GRACE_S: Final = 1.0
 BOOKMARK_LIMIT_S: Final = 75.0
 """A server that has sent a bookmark sends one every minute. Without the next one, the watch is started again."""
 VERSION_CHECK_S: Final = 300.0
@@ -114,6 +117,10 @@ class Reflector(Generic[T]):
         self._listed_since: float | None = None
         self._listed = asyncio.Event()
         self._list_next = False
+        self._uses_short_watches = False
+        self._reopen_next = False
+        self._overdue_at = inf
+        """When a short watch should have ended, if none has since."""
         self._watching: asyncio.Timeout | None = None
         self._last_logged: tuple[Outcome, float] | None = None
 
@@ -156,8 +163,12 @@ class Reflector(Generic[T]):
                 if self._store.replace((), self._safe_fingerprint):
                     self._dirty.set()
             self._listing_since = None
+            if outcome is not Outcome.BROKEN:  # A watch that has hung ends like that.
+                self._overdue_at = inf
             if self._list_next and outcome is Outcome.ENDED:
                 step = Step.LIST
+                continue
+            if self._reopen_next and outcome is Outcome.ENDED:
                 continue
             lasted_s = loop.time() - started
             ended = StepResult(outcome, lasted_s, self._opened, self.stats.events - events_before, retry_after_s)
@@ -187,9 +198,30 @@ class Reflector(Generic[T]):
             self._listed.clear()
             await self._listed.wait()
 
+    def use_short_watches(self, *, on: bool) -> None:
+        """Let each watch last only SHORT_WATCH_S, so that may_have_missed_changes() notices a hang within seconds."""
+        if on == self._uses_short_watches:
+            return
+        self._uses_short_watches = on
+        self._overdue_at = inf
+        if on:
+            self._reopen_next = True
+            self._end_watch()
+
+    def may_have_missed_changes(self, now: float) -> bool:
+        """Return whether the cache is stale, or a short watch is overdue, while other clients may be up to date.
+
+        While the API server is down or starting, they are not.
+        """
+        server_is_down = self.stats.last_outcome in {Outcome.NO_CONNECTION, Outcome.BUSY} and not self._opened
+        return not server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
+
     def _force_relist(self) -> None:
         """Force a relist, ending any running watch."""
         self._list_next = True
+        self._end_watch()
+
+    def _end_watch(self) -> None:
         if self._watching is not None and not self._watching.expired():
             self._watching.reschedule(0.0)
 
@@ -239,7 +271,8 @@ class Reflector(Generic[T]):
         if self._list_next:
             return
         self.stats.watches += 1
-        wanted_s = self._rng.uniform(*self._watch_range_s)
+        self._reopen_next = False
+        wanted_s = SHORT_WATCH_S if self._uses_short_watches else self._rng.uniform(*self._watch_range_s)
         self.freshness.watch_s = min(wanted_s, self._idle_limit.longest_watch_s(loop.time()))
         watch = self._client.open_watch(
             self._resource,
@@ -249,6 +282,8 @@ class Reflector(Generic[T]):
             **self._scope,
         )
         ends_at = loop.time() + int(self.freshness.watch_s)
+        if self._uses_short_watches:
+            self._overdue_at = min(self._overdue_at, ends_at + SHORT_WATCH_GRACE_S)
         silent_since = inf
         try:
             async with asyncio.timeout(None) as self._watching, watch as events:
@@ -257,7 +292,7 @@ class Reflector(Generic[T]):
                 silent_since = loop.time()
                 async for event in events:
                     silent_since = loop.time()
-                    if self._list_next:
+                    if self._list_next or self._reopen_next:
                         return
                     self._apply(event)
                     if event.kind is EventKind.BOOKMARK:
@@ -265,7 +300,7 @@ class Reflector(Generic[T]):
                     if self.stats.events % YIELD_EVERY == 0:
                         await asyncio.sleep(0)
         except TimeoutError:
-            return  # A relist was requested, or a bookmark is overdue.
+            return  # A relist or a short watch was requested, or a bookmark is overdue.
         except Unreachable as error:
             silence_s = loop.time() - silent_since
             is_overdue = loop.time() > ends_at + 1  # The server's timeout is rounded.

@@ -9,7 +9,7 @@ import asyncio
 import heapq
 from collections.abc import Callable, Collection, Container, Mapping
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from config.model import IPAddress, NodeName, ServiceKey
 from memberlist.effects import Joined, MemberEvent, MessageReceived
 from metallb_py.kernel.host import HostKernel
 from metallb_py.kernel.timer import Timer
+from metallb_py.kube.informer import Reflector
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Steers
 from speaker.decide.interfaces import is_configured
@@ -37,6 +38,7 @@ from speaker.steering.full_conntrack import FullConntrack
 from speaker.steering.loading.flow_cleaner import FlowCleaner
 from speaker.steering.loading.kernel import SteeringKernel
 from speaker.steering.loading.loader import TICK_S, Watched
+from speaker.steering.loading.udp_cleaner import UdpCleaner
 from speaker.steering.probe.runner import Probes
 from speaker.steering.probe.sockets import OpenPort
 from speaker.steering.reporter import Reporter
@@ -55,7 +57,7 @@ IPS_PER_BATCH: Final = 100
 class Steering:
     """Coordinates connection forwarding and endpoint avoidance.
 
-    Keep the tasks of `kernel`, `cleaner`, `source_nat` and `probes` running.
+    Keep the tasks of `kernel`, `cleaner`, `udp_cleaner`, `source_nat` and `probes` running.
 
     Args:
         observer: Has the current snapshot of the cluster.
@@ -70,6 +72,7 @@ class Steering:
         open_port: Opens the sockets of steering probes.
         pods: The redirects of connections to Pod IPs; None if those are off.
         expects_marks: Returns whether fast failover is able to set the silent hosts' Pods not ready.
+        endpoint_watch: Fills the cache of EndpointSlices. Booted nodes are not avoided while it is stale.
     """
 
     def __init__(
@@ -87,6 +90,7 @@ class Steering:
         open_port: OpenPort,
         pods: PodTable | None,
         expects_marks: Callable[[], bool],
+        endpoint_watch: Reflector[Any] | None = None,
     ) -> None:
         self._on_release: Callable[[], None] = lambda: None
         self._handing_over: Container[IPAddress] = ()
@@ -96,6 +100,7 @@ class Steering:
         self._peers = membership.peers
         self._reporter = reporter
         self._publish = publish
+        self._endpoint_watch = endpoint_watch
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(self._step)
         self._avoider_timer = Timer(self._step_avoider)
@@ -105,6 +110,7 @@ class Steering:
         self._avoider = Avoider(observer, pods, expects_marks, lambda: self.source_nat.objection)
         self.kernel = SteeringKernel(self._on_result, self._step_unless_deferred, host, proxy, self._uplinks)
         self.cleaner = FlowCleaner(observer, self._peers, self.kernel, host.conntrack, self._step_unless_deferred)
+        self.udp_cleaner = UdpCleaner(observer, self.kernel, host.conntrack, self._step_unless_deferred)
         self.probes = Probes(observer.world, self._probed, host, open_port, membership.heard_at, enabled=probing)
         self._full_conntrack = FullConntrack(host.read_sysctl)
         self._has_backlog = True
@@ -281,14 +287,25 @@ class Steering:
 
     def _avoid(self, *, cut_off: bool) -> None:
         kernel = self.kernel
+        watch = self._endpoint_watch
         if kernel.proxy_problem or kernel.avoidance_problem:
             self._avoider.reset()
             doomed = set()
         else:
-            doomed = self._avoider.step(self._observer.world, self._peers, self._now(), cut_off=cut_off)
+            is_stale = watch is not None and watch.may_have_missed_changes(self._now())
+            doomed = self._avoider.step(
+                self._observer.world, self._peers, self._now(), cut_off=cut_off, watch_is_stale=is_stale
+            )
         kernel.want(self._avoider.redirects, doomed)
         self.cleaner.follow(self._avoider.redirects.pods)
-        self._avoider_timer.set(self._now() if self._avoider.is_busy else None)
+        if watch is not None:
+            watch.use_short_watches(on=self._avoider.has_booted_nodes)
+        if self._avoider.is_busy:
+            self._avoider_timer.set(self._now())
+        elif self._avoider.has_booted_nodes:  # No event says that a watch hangs.
+            self._avoider_timer.set(self._now() + TICK_S)
+        else:
+            self._avoider_timer.set(self._avoider.wake_at)
 
     def _decide(self, now: float) -> None:
         forwarder = self._forwarder
@@ -412,6 +429,7 @@ class Steering:
                 or kernel.avoidance_error
                 or kernel.deleting.problem
                 or self.cleaner.job.problem
+                or self.udp_cleaner.job.problem
                 or kernel.finding_pods.problem
                 or kernel.proxy_problem,
                 quietly=kernel.proxy_starting and forwarding_problem == kernel.proxy_problem,

@@ -65,6 +65,17 @@ class ApiSubsystem:
         )
         self.l2_status = self._status_reporter(L2_STATUS)
         self.bgp_status = self._status_reporter(BGP_STATUS)
+        self.endpoint_watch = self._watch_endpoints()
+
+    def _watch_endpoints(self) -> Reflector[Any]:
+        if self._context.settings.traffic_steering:
+            # Only traffic steering needs all Pods' IPs. Otherwise the cache drops most, to save memory.
+            slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
+            fingerprint = slice_fingerprint
+        else:
+            slices = cache_transform.ENDPOINT_SLICES_WITH_SAMPLE
+            fingerprint = sampled_slice_fingerprint
+        return self.watch(slices, self.stores.slices, fingerprint, batched=True)
 
     def _status_reporter(self, kind: StatusKind) -> StatusReporter:
         context = self._context
@@ -95,17 +106,10 @@ class ApiSubsystem:
         """Return the watches by task name."""
         stores = self.stores
         namespace = self._context.namespace
-        if self._context.settings.traffic_steering:
-            # Only traffic steering needs all Pods' IPs. Otherwise the cache drops most, to save memory.
-            slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
-            fingerprint = slice_fingerprint
-        else:
-            slices = cache_transform.ENDPOINT_SLICES_WITH_SAMPLE
-            fingerprint = sampled_slice_fingerprint
         # Services and EndpointSlices change most often, so their events are read in batches, to save CPU.
         watches = {
             "services": self.watch(cache_transform.SERVICES, stores.services, service_fingerprint, batched=True),
-            "endpointslices": self.watch(slices, stores.slices, fingerprint, batched=True),
+            "endpointslices": self.endpoint_watch,
             "nodes": self.watch(cache_transform.NODES, stores.nodes, node_fingerprint),
             "namespaces": self.watch(cache_transform.NAMESPACES, stores.namespaces, namespace_fingerprint),
             "ipaddresspools": self.watch(resources.IP_ADDRESS_POOLS, stores.pools, config_fingerprint, namespace=namespace),

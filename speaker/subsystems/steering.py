@@ -50,6 +50,7 @@ class SteeringSubsystem:
             open_port=context.edges.steering_probes,
             pods=pods,
             expects_marks=membership.expects_marks,
+            endpoint_watch=api.endpoint_watch,
         )
         kernel = self.steering.kernel
         self._tasks = {
@@ -57,6 +58,7 @@ class SteeringSubsystem:
             "steering-endpoints": kernel.avoid,
             "steering-flows": kernel.deleting.run,
             "steering-stale-flows": self.steering.cleaner.job.run,
+            "steering-udp-flows": self.steering.udp_cleaner.job.run,
             "steering-pods": kernel.finding_pods.run,
             "steering-probes": self.steering.probes.run,
             "steering-source-nat": self.steering.source_nat.run,

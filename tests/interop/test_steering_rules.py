@@ -472,6 +472,36 @@ async def test_new_flows_of_clients_and_the_node_reach_live_endpoints_and_old_on
     await until(lambda: bool(arrives(old, last)), "the old flow to move")
 
 
+@both_families
+async def test_a_precautionary_redirect_lapses_before_the_others(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(avoid_rules, "SHORT_LEASE_S", 1)
+    address = net.address(98)
+    run("router", f"ip neighbour add {address} lladdr {mac('a')} dev eth0")
+    booted, dead = Frontend(address, "udp", 53), Frontend(address, "udp", 54)
+    family = "ip" if net.version == 4 else "ip6"
+    proxy = f"type nat hook prerouting priority -100; {family} daddr {address} dnat to {net.address(2)};"
+    nft("a", f"table {family} services {{ chain services {{ {proxy} }}; }}")
+    listeners = {(host, port): net.open(host, UDP) for host in "bc" for port in (53, 54)}
+    for (_, port), listener in listeners.items():
+        listener.bind(("", port))
+
+    def reaches(host: str, frontend: Frontend) -> bool:
+        net.open("client", UDP).sendto(b"x", (str(address), frontend.port))
+        with suppress(BlockingIOError):
+            return bool(listeners[host, frontend.port].recv(1))
+        return False
+
+    table = Table(replace(avoid_rules.KIND, lease_s=600))
+    backends = {frontend: ((net.address(3), frontend.port),) for frontend in (booted, dead)}
+    await net.load("a", table, avoid_rules.render(backends, precautionary={booted}))
+    await until(lambda: "expires" not in nft("a", f"list set {avoid_rules.KIND} short_lease"), "the short lease to end")
+    await until(lambda: reaches("b", booted), "the endpoint that kube-proxy chooses")
+    await until(lambda: reaches("c", dead), "the redirect around the dead node")
+    await until(lambda: table.renew() and reaches("c", booted), "the renewed redirect")
+    await net.load("a", table, avoid_rules.render(backends))
+    assert "short_lease" not in nft("a", f"list table {avoid_rules.KIND}")
+
+
 @pytest.mark.usefixtures("bare")
 async def test_redirects_between_pods_hook_only_arriving_packets() -> None:
     client, lost, replacement = (ip_address(f"198.51.100.{number}") for number in (1, 2, 3))

@@ -48,7 +48,6 @@ def test_a_cluster_ip_leaves_a_deleted_pod_while_a_dead_node_is_avoided():
     assert lost_s(script, Traffic.CLUSTER_IP) <= DEAD_NODE_S
 
 
-@overrides_kube_proxy
 def test_an_external_ip_leaves_a_deleted_pod_while_a_booted_node_is_avoided():
     async def script(stage):
         await stage.play(story.Reboot(node="n3", seconds=6))

@@ -33,6 +33,7 @@ class Ruleset(msgspec.Struct, frozen=True):
     """The rules of each chain and the hook of each base chain; the declaration of each set or map, and elements for them.
 
     Loading replaces the elements of a map, and adds to those of a set. A `constant` map is named after its content, and filled only once.
+    `leases` has the seconds of further sets like the table's own lease, for rules that must stop matching sooner.
     """
 
     chains: Mapping[str, Collection[str]] = {}
@@ -41,6 +42,7 @@ class Ruleset(msgspec.Struct, frozen=True):
     maps: Mapping[str, str] = {}
     elements: Mapping[str, Iterable[object]] = {}
     constant: Collection[str] = ()
+    leases: Mapping[str, int] = {}
 
 
 class Outline(msgspec.Struct, frozen=True):
@@ -62,11 +64,16 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
         if not before.handle:
             return ""
         return f"delete table {kind.family} handle {before.handle}\nlist table {kind}\n"
-    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 update @lease {{ meta mark & 0 }} drop"
+    leases = {**ruleset.leases, "lease": kind.lease_s}
+    updates = " ".join(f"update @{name} {{ meta mark & 0 }}" for name in leases)
+    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 {updates} drop"
     chains = {**ruleset.chains, "lease": [renew]}
     hooks = {**ruleset.hooks, "lease": kind.hook}
-    sets = {**ruleset.sets, "lease": f"typeof meta mark; flags dynamic, timeout; timeout {kind.lease_s}s; size 64"}
-    elements = {**ruleset.elements, "lease": [0]}
+    sets = dict(ruleset.sets)
+    elements = dict(ruleset.elements)
+    for name, lease_s in leases.items():
+        sets[name] = f"typeof meta mark; flags dynamic, timeout; timeout {lease_s}s; size 64"
+        elements[name] = [0]
     wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
     present = sorted((what, name) for what, name in before.objects if name in wanted[what] or not partial)
     filled = {name for what, name in present if what == "map" and name in ruleset.constant}
@@ -96,7 +103,7 @@ def outline(before: Outline, ruleset: Ruleset) -> Outline:
     if not ruleset.chains:
         return Outline()
     objects = [("chain", name) for name in (*ruleset.chains, "lease")]
-    objects += [("set", name) for name in (*ruleset.sets, "lease")]
+    objects += [("set", name) for name in (*ruleset.sets, *ruleset.leases, "lease")]
     unused_maps = _unused_maps(before, ruleset)
     objects += [("map", name) for name in (*ruleset.maps, *sorted(unused_maps))]
     return Outline(tuple(objects), unused_maps=unused_maps)

@@ -23,6 +23,7 @@ from speaker.decide.world import World
 from speaker.lost_pods import DNS_PORT
 from speaker.steering.avoidance import endpoints
 from speaker.steering.avoidance.coverage import Coverage
+from speaker.steering.avoidance.endpoint_use import Lapsed
 from speaker.steering.avoidance.endpoints import OTHER_PROXY_LABEL, Backend, ClusterIpRedirects, endpoints_in
 from speaker.steering.avoidance.redirect_table import Caches
 from speaker.steering.avoidance.workloads import pod_name
@@ -67,6 +68,7 @@ class ClusterIpTable:
         self._services_of: dict[_LostPod, list[ServiceKey]] = {}
         self._covered: set[_LostPod] = set()
         self._entries: dict[ServiceKey, _ServiceEntry] = {}
+        self._lapsed: Lapsed = frozenset()
         self._has_news = True
 
     @property
@@ -77,6 +79,12 @@ class ClusterIpTable:
     def changed(self, services: Iterable[ServiceKey]) -> None:
         """Queue these Services for recomputing, because they or their slices changed, or one of their Pods was fetched."""
         self._to_index |= dict.fromkeys(sorted(services))
+
+    def follow(self, lapsed: Lapsed) -> None:
+        """Set the Services that no longer avoid a node. They can still rule out its Pods for other Services."""
+        if lapsed is not self._lapsed:
+            self._to_redirect |= dict.fromkeys(sorted(key for key, _ in lapsed ^ self._lapsed))
+            self._lapsed = lapsed
 
     def work(self, world: World) -> ClusterIpRedirects | None:
         """Process one batch of queued changes. After the last batch, return all redirects if any has changed."""
@@ -144,7 +152,8 @@ class ClusterIpTable:
 
     def _entry_for(self, key: ServiceKey) -> _ServiceEntry | None:
         service = self._caches.cached_service(key)
-        covered = self._covered.intersection(self._pods_of.get(key, ()))
+        lost_pods = [pod for pod in self._pods_of.get(key, ()) if (key, pod.node) not in self._lapsed]
+        covered = self._covered.intersection(lost_pods)
         slices = self._caches.slices_of(key)
         if service is None or not covered or not _may_redirect(service, slices):
             return None
@@ -180,6 +189,7 @@ class ClusterIpTable:
             combined.backends |= entry.backends
             combined.flows |= entry.dns_flows
             combined.services.add(key)
+            combined.udp_services |= {frontend: key for frontend in entry.backends if frontend.protocol == "udp"}
         if over_limit:
             limits = f"ports times endpoints exceed {SERVICE_TARGETS_MAX:,} for one Service, or {TARGETS_MAX:,} for all"
             combined.problem = f"{limits}: {join_limited(over_limit, _SERVICES_SHOWN)}"
@@ -191,7 +201,7 @@ def _may_redirect(service: Service, slices: Sequence[EndpointSlice]) -> bool:
     spec = service.spec
     if spec.internal_traffic_policy == "Local" or spec.session_affinity == "ClientIP" or spec.publish_not_ready_addresses:
         return False
-    if any(endpoint.hints is not None for endpoint in endpoints_in(slices)):
+    if endpoints.has_hints(slices):
         return False
     return OTHER_PROXY_LABEL not in (service.metadata.labels or {})
 

@@ -54,6 +54,8 @@ class ClusterIpRedirects(msgspec.Struct):
     services: set[ServiceKey] = set()
     problem: str = ""
     """Why some cluster IPs are left to kube-proxy although fast failover covers their Pods: a limit, or kube-proxy's settings."""
+    udp_services: dict[Frontend, ServiceKey] = {}
+    """The Service of each redirected UDP port."""
 
 
 class Redirects(msgspec.Struct):
@@ -71,6 +73,10 @@ class Redirects(msgspec.Struct):
     """Those of them that exceed a limit."""
     pods: PodRedirects = msgspec.field(default_factory=PodRedirects)
     cluster_ips: ClusterIpRedirects = msgspec.field(default_factory=ClusterIpRedirects)
+    udp_services: dict[Frontend, ServiceKey] = {}
+    """The Service of each UDP port in `backends`."""
+    precautionary: set[Frontend] = set()
+    """Those of `backends` that avoid only booted nodes. Such a node probably works, so a stale redirect is worse than none."""
 
     @property
     def all_backends(self) -> dict[Frontend, tuple[Backend, ...]]:
@@ -111,6 +117,11 @@ def _is_last_resort(endpoint: Endpoint) -> bool:
 def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
     """Return the nodes that have an endpoint which kube-proxy may use."""
     return {endpoint.node_name for endpoint in endpoints_in(slices) if endpoint.is_ready or _is_last_resort(endpoint)}
+
+
+def has_hints(slices: Iterable[EndpointSlice]) -> bool:
+    """Return whether kube-proxy may prefer some endpoints by their topology, as with `trafficDistribution`."""
+    return any(endpoint.hints is not None for endpoint in endpoints_in(slices))
 
 
 def has_ready_endpoint(slices: Iterable[EndpointSlice], *, outside: AbstractSet[str]) -> bool:
@@ -191,6 +202,8 @@ def without(
         parts = [_read(endpoint_slice, is_avoided) for endpoint_slice in slices if endpoint_slice.address_type == family]
         for port in service.spec.ports or ():
             _add(redirects, address, port, parts)
+    udp_ports = [frontend for frontend in redirects.backends if frontend.protocol == "udp"]
+    redirects.udp_services = dict.fromkeys(udp_ports, ServiceKey(service.key))
     return redirects
 
 
@@ -222,6 +235,8 @@ def combine(by_service: Mapping[ServiceKey, ServiceRedirects]) -> Redirects:
         combined.steered |= redirects.steered
         combined.skipped |= redirects.skipped
         combined.over_limit |= redirects.over_limit
+        combined.udp_services |= redirects.udp_services
+        combined.precautionary |= redirects.precautionary
     return combined
 
 

@@ -15,6 +15,7 @@ from metallb_py.kernel.netfilter.flows import Client, Frontend
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
 from speaker.decide.world import World
 from speaker.lost_pods import Candidate
+from speaker.steering.avoidance.endpoint_use import Lapsed
 from speaker.steering.avoidance.endpoints import PORT_NUMBERS, Backend, PodRedirects
 from speaker.steering.avoidance.workloads import pod_name, workload_of
 
@@ -51,7 +52,7 @@ class Listing(NamedTuple):
 class PodChoice:
     """Chooses healthy Pods of the same Services to take the connections of a failed node's Pods, and fills `redirects`.
 
-    It redirects no port that one of the `headless` Services lists, and none of the IPs in `non_pods`.
+    It redirects no port that one of the `headless` Services lists or whose Services have all `lapsed`, and none of the IPs in `non_pods`.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class PodChoice:
         *,
         headless: AbstractSet[ServiceKey] = frozenset(),
         non_pods: AbstractSet[str] = frozenset(),
+        lapsed: Lapsed = frozenset(),
     ) -> None:
         self.redirects = PodRedirects()
         self._me = me
@@ -72,6 +74,7 @@ class PodChoice:
         self._unreliable = unreliable
         self._headless = headless
         self._non_pods = non_pods
+        self._lapsed = lapsed
         self._by_service: dict[ServiceKey, list[Listing]] = defaultdict(list)
         self._by_pod: dict[tuple[str, str], list[Listing]] = defaultdict(list)
         self._by_address: dict[str, list[Listing]] = defaultdict(list)
@@ -104,6 +107,8 @@ class PodChoice:
                 continue
             for port in sorted({port for listing in listings for port in listing.ports}):
                 services = {listing.service for listing in listings if port in listing.ports}
+                if all((service, node) in self._lapsed for service in services):
+                    continue
                 if headless := services & self._headless:
                     self.redirects.skipped["/".join(pod)] = f"Service {min(headless)} is headless, and lists port {port}"
                     continue

@@ -22,6 +22,7 @@ from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
 from speaker.lost_pods import Candidate, opts_out
 from speaker.steering.avoidance.coverage import Coverage, without_marks
+from speaker.steering.avoidance.endpoint_use import Lapsed
 from speaker.steering.avoidance.endpoints import PodRedirects, endpoints_in
 from speaker.steering.avoidance.pod_choice import Listing, PodChoice, addresses_of, is_ip, listings_of, non_pod_addresses
 from speaker.steering.avoidance.redirect_table import Caches
@@ -62,6 +63,7 @@ class PodTable:
         self._caches = caches
         self._failed: AbstractSet[NodeName] = frozenset()
         self._unreliable: AbstractSet[NodeName] = frozenset()
+        self._lapsed: Lapsed = frozenset()
         self._changed: set[ServiceKey] = set()
         self._involved: dict[ServiceKey, _Source] = {}
         """The Services from which the redirects were derived, as they were then."""
@@ -73,9 +75,13 @@ class PodTable:
         if self._failed or self._unreliable:
             self._changed.update(services)
 
-    def update(self, world: World, failed: AbstractSet[NodeName], unreliable: AbstractSet[NodeName]) -> PodRedirects:
+    def update(
+        self, world: World, failed: AbstractSet[NodeName], unreliable: AbstractSet[NodeName], lapsed: Lapsed = frozenset()
+    ) -> PodRedirects:
         """Return the redirects away from these nodes; the same object for as long as they stay the same."""
         nodes_changed = failed != self._failed or unreliable != self._unreliable
+        nodes_changed |= lapsed is not self._lapsed and lapsed != self._lapsed
+        self._lapsed = lapsed
         self._failed = failed
         self._unreliable = unreliable
         changed = self._changed
@@ -138,7 +144,9 @@ class PodTable:
         headless = {key for key, source in self._involved.items() if source.service and source.service.is_headless}
         services = [source.service for source in self._involved.values()]
         non_pods = self._lost_addresses.intersection(non_pod_addresses(services, world))
-        choice = PodChoice(world.me, clients, slices, self._unreliable, headless=headless, non_pods=non_pods)
+        choice = PodChoice(
+            world.me, clients, slices, self._unreliable, headless=headless, non_pods=non_pods, lapsed=self._lapsed
+        )
         for node in sorted(avoided, key=lambda node: (node not in self._failed, node)):
             if choice.is_full:
                 break

@@ -12,6 +12,7 @@ from metallb_py.kube.objects import EndpointSlice, Service
 from speaker.decide.election import pool_for
 from speaker.decide.world import World
 from speaker.steering.avoidance import endpoints
+from speaker.steering.avoidance.endpoint_use import EndpointUse
 from speaker.steering.avoidance.endpoints import Redirects, ServiceRedirects
 
 WORK_PER_STEP: Final = 5_000
@@ -43,36 +44,38 @@ class RedirectTable:
     def __init__(self, caches: Caches) -> None:
         self.pending: dict[ServiceKey, None] = {}
         """The Services whose redirects may be out of date."""
+        self.use = EndpointUse()
         self._caches = caches
         self._world = World(NodeName(""))
         self._troubled: AbstractSet[NodeName] = frozenset()
-        self._in_use: dict[ServiceKey, set[str | None]] = {}
-        """The troubled nodes that each Service has an endpoint on, if there are any."""
-        self._users: Counter[str | None] = Counter()
-        """The number of those Services on each node."""
         self._failed: AbstractSet[NodeName] = frozenset()
         self._doubtful: Sequence[AbstractSet[NodeName]] = ()
         self._booted: Sequence[NodeName] = ()
         self._by_service: dict[ServiceKey, ServiceRedirects] = {}
         self._has_news = False
 
-    def observe(self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName]) -> set[str | None]:
-        """Queue the `changed` Services for an update, and return the `troubled` nodes that have an endpoint in use."""
+    def observe(
+        self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName], now: float = 0.0
+    ) -> set[str | None]:
+        """Queue the `changed` and the lapsed Services for an update. Return the `troubled` nodes that have an endpoint in use."""
+        lapsed_before = self.use.lapsed
+        self._follow_use(changed, troubled, now)
+        if self.use.lapsed is not lapsed_before:
+            changed = changed | {key for key, _ in self.use.lapsed ^ lapsed_before}
         relevant = [key for key in sorted(changed) if key in world.services or key in self._by_service]
         self.pending |= dict.fromkeys(relevant)
         if world.cluster.config is not self._world.cluster.config:
             self.pending |= dict.fromkeys(world.services)
         self._world = world
+        return set(self.use.in_use)
+
+    def _follow_use(self, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName], now: float) -> None:
         if troubled != self._troubled:
             self._troubled = troubled
             changed = {*changed, *self._caches.services_with_slices()}
         for key in changed:
-            self._users.subtract(self._in_use.pop(key, ()))
-            nodes = endpoints.nodes_in_use(self._caches.slices_of(key)) & troubled
-            if nodes:
-                self._in_use[key] = nodes
-                self._users.update(nodes)
-        return {node for node, count in self._users.items() if count}
+            self.use.observe(key, self._caches.cached_service(key), self._caches.slices_of(key), troubled, now)
+        self.use.expire(now)
 
     def avoid(
         self, failed: AbstractSet[NodeName], doubtful: Sequence[AbstractSet[NodeName]] = (), booted: Sequence[NodeName] = ()
@@ -80,7 +83,7 @@ class RedirectTable:
         """Set the nodes whose endpoints are avoided.
 
         Each group of `doubtful` nodes, the worst first, is avoided only for the Services that keep a ready endpoint without it.
-        The `booted` nodes probably work, so they are avoided, in this order, only within OVERLOAD_MAX.
+        The `booted` nodes probably work, so they are avoided, in this order, only within OVERLOAD_MAX, and against no topology hint.
         """
         if not failed and not any(doubtful) and not booted:
             self.pending.clear()
@@ -122,9 +125,14 @@ class RedirectTable:
         for nodes in self._doubtful:
             if nodes and endpoints.has_ready_endpoint(slices, outside=avoided | nodes):
                 avoided = avoided | nodes
-        if self._booted:
-            avoided = avoided | _dispensable(self._booted, slices, avoided)
-        return endpoints.redirects_of(view, service.addresses, slices, avoided, before)
+        avoided = {node for node in avoided if (key, node) not in self.use.lapsed}
+        booted: set[NodeName] = set()
+        if self._booted and not endpoints.has_hints(slices):
+            booted = _dispensable(self._booted, slices, avoided)
+        after = endpoints.redirects_of(view, service.addresses, slices, avoided | booted, before)
+        if after is not None and avoided.isdisjoint(after.redirects.flows.values()):
+            after.redirects.precautionary.update(after.redirects.backends)
+        return after
 
 
 def _dispensable(nodes: Sequence[NodeName], slices: Sequence[EndpointSlice], avoided: AbstractSet[NodeName]) -> set[NodeName]:

@@ -50,6 +50,10 @@ class SteeringKernel:
         self.avoidance_problem = "it is starting"
         self.proxy_starting = True
         self.redirects_loaded = Redirects()
+        self.on_redirects_loaded: list[Callable[[], None]] = []
+        """Called after each update of `redirects_loaded`."""
+        self.found_redirects = False
+        """Whether redirects were removed whose content is unknown, as after a crash. Whoever cleans up after them resets it."""
         self.avoidance_error = ""
         """Why the last update failed, while the rules from before stay in effect."""
         self._changed = changed
@@ -170,28 +174,46 @@ class SteeringKernel:
             try:
                 self.avoidance_problem = await support.avoidance_obstacle(self._avoiding, self._host.conntrack)
                 if not self.avoidance_problem:
-                    await self._avoiding.load(Ruleset())  # That of a speaker that was killed.
+                    await self._remove_old_redirects()
                     self._avoidance_checked.set()
                     self._changed()
                     await self._keep_avoiding()
             except OSError as error:
                 self.avoidance_problem = str(error)
             self._avoiding.close()
-            self.redirects_loaded = Redirects()
+            self._set_loaded(Redirects())
             self._avoidance_checked.set()
             self._changed()
             await asyncio.sleep(LONGEST_RETRY_S)
+
+    async def _remove_old_redirects(self) -> None:
+        """Remove the table of a speaker that was killed, or one that this speaker had to give up."""
+        listing = await self._avoiding.listing()
+        await self._avoiding.load(Ruleset())
+        self.found_redirects |= bool(listing)
+        self._set_loaded(Redirects())
+
+    def _set_loaded(self, redirects: Redirects) -> None:
+        self.redirects_loaded = redirects
+        for listener in self.on_redirects_loaded:
+            listener()
 
     async def _update_redirects(self) -> None:
         wanted = self._redirects
         loaded = self.redirects_loaded
         pod_networks = self._pod_networks if wanted.all_own_only else ()
-        rules = (wanted.all_backends, wanted.all_own_only, pod_networks, wanted.pods.pairs)
-        loaded_rules = (loaded.all_backends, loaded.all_own_only, self._pod_networks_loaded, loaded.pods.pairs)
+        rules = (wanted.all_backends, wanted.all_own_only, pod_networks, wanted.pods.pairs, wanted.precautionary)
+        loaded_rules = (
+            loaded.all_backends,
+            loaded.all_own_only,
+            self._pod_networks_loaded,
+            loaded.pods.pairs,
+            loaded.precautionary,
+        )
         table_exists = self._avoiding.renew()
         if not table_exists or rules != loaded_rules:
             await self._avoiding.load(avoid_rules.render(*rules))
-        self.redirects_loaded = wanted
+        self._set_loaded(wanted)
         self._pod_networks_loaded = pod_networks
         self.deleting.wake.set()
 

@@ -15,6 +15,8 @@ from speaker.steering.avoidance.endpoints import Backend
 from speaker.steering.pod_networks import NetworkSet
 
 KIND: Final = Kind("inet", port=17474, lease_s=10, hook="type filter hook prerouting priority -310")
+SHORT_LEASE_S: Final = 3
+"""How long the redirects that avoid only booted nodes stay in effect without a speaker."""
 MASQUERADE_MARK: Final = "0x4000"
 """The packet mark that requests source NAT.
 
@@ -41,10 +43,12 @@ def render(
     own_only: AbstractSet[Frontend] = frozenset(),
     pod_networks: Collection[Network] = (),
     pairs: Collection[tuple[IPAddress, IPAddress]] = (),
+    precautionary: AbstractSet[Frontend] = frozenset(),
 ) -> Ruleset:
     """Return rules that send new connections to one of these backends; for `own_only`, just those of the node and its Pods.
 
     `pairs` has a client and the IP of a Pod. The frontends with such an IP are redirected only for those clients.
+    The `precautionary` frontends have a shorter lease than the table.
 
     The rule for n takes one in n connections to the nth backend of every frontend that has one, so all get an equal share.
     """
@@ -71,6 +75,10 @@ def render(
         for n in range(most_backends, 0, -1):
             maps[f"{ip}-{n}"] = f"typeof {match} : {ip} daddr . th dport"
             chains[choose].append(f"meta l4proto {{ tcp, udp }} numgen random mod {n} 0 dnat {ip} to {match} map @{ip}-{n}")
+
+        if short_keys := [keys[frontend] for frontend in keys.keys() & precautionary]:
+            for chain in ("arriving", "own"):
+                chains[chain].append(f"{match} {literal(short_keys)} meta mark & 0 != @short_lease accept")
 
         # A client keeps its source IP, so that network policies apply between it and the replacement.
         family_pairs = [f"{client} . {pod}" for client, pod in pairs if pod.version == version]
@@ -103,4 +111,5 @@ def render(
             if hairpins:
                 chains["source-nat"].append(f"{ours} {ip} saddr . {ip} daddr {literal(hairpins)} masquerade fully-random")
     hooks = {name: hook for name, hook in _HOOKS.items() if name in chains}
-    return Ruleset(dict(chains), hooks, maps=maps, elements=elements)
+    leases = {"short_lease": SHORT_LEASE_S} if precautionary else {}
+    return Ruleset(dict(chains), hooks, maps=maps, elements=elements, leases=leases)

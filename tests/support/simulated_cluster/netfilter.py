@@ -9,6 +9,8 @@ from ipaddress import ip_interface, ip_network
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
 from metallb_py.kernel.netfilter.flows import Client, Flow, FlowGroup, Frontend, Translation
@@ -132,7 +134,7 @@ class Nft:
 
     def renew(self) -> bool:
         if self.loaded and self._table is not None:
-            self._table.update("lease", 0)
+            self._table.renew()
         return not self.loaded or self._table is not None
 
     async def listing(self) -> str:
@@ -187,8 +189,11 @@ class Conntrack:
         if dump_s := self._node.quirks.conntrack_dump_s:
             await asyncio.sleep(dump_s)
         await self.check()
-        current = [packet.flow for packet, tracked in self._node.conntrack.items() if tracked.expires_at > self._world.now]
-        yield [flow for flow in current if flow.address in addresses]
+        flows = []
+        for packet, tracked in self._node.conntrack.items():
+            if tracked.expires_at > self._world.now and packet.flow.address in addresses:
+                flows.append(replace(packet.flow, endpoint=str(tracked.pod.ips[packet.version])))
+        yield flows
 
     async def translations(self) -> set[Translation]:
         await _run_program(self._world, self._node, "conntrack", "translations")

@@ -80,6 +80,7 @@ class Table:
         self._sets: dict[str, dict[int, float]] = {"lease": {}}
         """When each element expires."""
         self._timeouts_s: dict[str, float] = {"lease": kind.lease_s}
+        self._leases = ("lease",)
         self._hooked: dict[str, list[str]] = {}
         self._compiled: dict[str, list[list[Step]]] = {}
 
@@ -96,12 +97,18 @@ class Table:
         for name in rules.maps:
             if name not in self.maps:
                 self.maps[name] = dict(element.split(" : ") for element in rules.elements[name])
-        self._sets = {name: self._sets.get(name, {}) for name in (*self.rules.sets, "lease")}
+        self._sets = {name: self._sets.get(name, {}) for name in (*self.rules.sets, *rules.leases, "lease")}
+        self._leases = (*rules.leases, "lease")
+        self._timeouts_s |= rules.leases
         for name, declaration in rules.sets.items():
             self._timeouts_s[name] = int(re.search(r"timeout (\d+)s", declaration)[1])
         self._hooked = {}
         self._compiled = {}
-        self.update("lease", 0)
+        self.renew()
+
+    def renew(self) -> None:
+        for name in self._leases:
+            self.update(name, 0)
 
     def listing(self) -> str:
         return ruleset.script(self.kind, Outline(), self.rules).replace(" counter", f" counter packets {self.counted}")
@@ -205,9 +212,9 @@ def _fragment_error_or_tag() -> Step:
     return _never
 
 
-@_expression(r"meta mark & 0 != @lease")
-def _lease_is_over() -> Step:
-    return lambda _, table: not table.contains("lease", 0)
+@_expression(r"meta mark & 0 != @(\w*lease)")
+def _lease_is_over(name: str) -> Step:
+    return lambda _, table: not table.contains(name, 0)
 
 
 @_expression(r"ether daddr ([\da-f:]{17})")

@@ -165,6 +165,58 @@ def test_the_latest_booted_nodes_are_avoided_while_a_third_of_the_pods_remains(b
     assert chosen_nodes(avoider) == set(chosen)
 
 
+BOOTED_NODE = NodeHealth(preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT))
+
+
+def avoider_for(caches: Caches, health: dict[str, NodeHealth], silent: str = "", **options: bool) -> Avoider:
+    """Return the Avoider of node 5 after one step."""
+    world = a_world("1 2 3 4 5", replace(a_service(), key=KEY), me="5")
+    world = replace(world, cluster=replace(world.cluster, health=health))
+    avoider = Avoider(caches)
+    avoider.step(world, a_table(members=set("1234") - set(silent), silent=silent), 0, **options)
+    return avoider
+
+
+@pytest.mark.parametrize(
+    ("health", "pods", "chosen"),
+    [
+        (BOOTED_NODE, "1 1 1 1 2 3", "23"),
+        (BOOTED_NODE, "1 1 1 1 2 3!", ""),
+        (BOOTED_NODE, "1 1 1 1 2 3!~", ""),
+        (BOOTED_NODE, "1 2!~", ""),
+        (BOOTED_NODE, "1 1! 1! 1! 2", "2"),
+        (UNRELIABLE_NODE, "1 2", "2"),
+        (UNRELIABLE_NODE, "1 2!~", ""),
+    ],
+)
+def test_only_ready_pods_count_when_a_working_node_is_avoided(health, pods, chosen) -> None:
+    assert chosen_nodes(avoider_for(Caches(pods), {"1": health})) == set(chosen)
+
+
+def test_the_pods_of_a_dead_node_are_no_spare_for_a_booted_one() -> None:
+    assert chosen_nodes(avoider_for(Caches("1 1 1 1 2 3"), {"1": BOOTED_NODE}, silent="3")) == {"1", "2"}
+
+
+@pytest.mark.parametrize(("silent", "chosen"), [("", ""), ("3", "12")])
+def test_topology_hints_outrank_a_boot_but_not_a_death(silent, chosen) -> None:
+    caches = Caches("1 2 3")
+    hinted = [replace(endpoint, hints={"forZones": [{"name": "a"}]}) for endpoint in caches.slices[KEY].endpoints]
+    caches.slices[KEY] = replace(caches.slices[KEY], endpoints=tuple(hinted))
+    assert chosen_nodes(avoider_for(caches, {"1": BOOTED_NODE}, silent)) == set(chosen)
+
+
+@pytest.mark.parametrize(("silent", "chosen"), [("", ""), ("3", "12")])
+def test_with_a_stale_watch_only_dead_nodes_are_avoided(silent, chosen) -> None:
+    assert chosen_nodes(avoider_for(Caches("1 2 3"), {"1": BOOTED_NODE}, silent, watch_is_stale=True)) == set(chosen)
+
+
+@pytest.mark.parametrize(("silent", "count"), [("", 2), ("4", 2), ("3", 0)])
+def test_a_redirect_is_precautionary_unless_its_service_has_a_pod_on_a_dead_node(silent, count) -> None:
+    avoider = avoider_for(Caches("1 2 3"), {"1": BOOTED_NODE}, silent)
+    assert len(avoider.redirects.backends) == 2
+    assert len(avoider.redirects.precautionary) == count
+
+
 def test_an_unreliable_node_keeps_its_flows_and_may_still_pause() -> None:
     avoider, deleted = steps([0, 60], a_table(members="1234"), {"1": UNRELIABLE_NODE})
     assert (avoider.avoided, deleted) == ({"1": UNRELIABLE}, [set(), set()])

@@ -498,3 +498,39 @@ async def test_repeated_false_alarms_resume_a_watch_without_a_list_or_a_warning(
     assert server.paths() == ["GET"] + ["watch"] * 5
     assert {request.query["resourceVersion"] for request in server.requests[1:]} == {"5"}
     assert mirror.log.lines == []
+
+
+async def test_short_watches_reveal_a_hang_within_seconds_and_lose_no_event() -> None:
+    answers = asyncio.Event()
+
+    async def answer(request: Request, line: Line) -> None:
+        if not request.is_watch:
+            await line.answer(200, listing(6 if answers.is_set() else 5, service("a", 1)))
+        elif len(server.requests) == 3:
+            await answers.wait()
+            await line.begin()
+            await line.event("ADDED", service("b", 6))
+            await line.end()
+        else:
+            await forever(request, line)
+
+    async with responding(answer) as server, mirroring(server.url) as mirror:
+        reflector = mirror.reflector
+        now = asyncio.get_running_loop().time
+        await until(lambda: len(server.requests) == 2)
+        assert not reflector.may_have_missed_changes(now() + 30)
+
+        reflector.use_short_watches(on=True)
+        await until(lambda: len(server.requests) == 3)
+        assert server.requests[2].query["timeoutSeconds"] == "2"
+        assert server.requests[2].query["resourceVersion"] == "5"
+        assert not reflector.may_have_missed_changes(now())
+        assert reflector.may_have_missed_changes(now() + 3)
+        assert reflector.stats.last_outcome is Outcome.LISTED
+
+        reflector.use_short_watches(on=False)
+        answers.set()
+        await mirror.has("a", "b")
+        await until(lambda: server.paths().count("watch") == 3)
+        assert int(server.requests[-1].query["timeoutSeconds"]) > 20
+        assert not reflector.may_have_missed_changes(now() + 30)
