@@ -23,6 +23,7 @@ migration:
 rbac:
   create: true
   asking: false
+  applicationReader: false
 crds:
   enabled: true
   keep: false

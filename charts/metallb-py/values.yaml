@@ -47,6 +47,8 @@ rbac:
   create: true
   # -- Create the RBAC for `lbctl doctor`'s reachability tests.
   asking: false
+  # -- Create the ClusterRole `application-reader`, which users need for `lbctl what-if`.
+  applicationReader: false
 
 crds:
   # -- Install and upgrade the CRDs.

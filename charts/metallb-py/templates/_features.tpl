@@ -84,6 +84,7 @@ of a kind that the installer may not read would fail the upgrade.
 {{- range $value, $isOn := dict
       "crds.keep" (and .Values.crds.enabled .Values.crds.keep)
       "rbac.asking" (and .Values.rbac.create .Values.rbac.asking)
+      "rbac.applicationReader" (and .Values.rbac.create .Values.rbac.applicationReader)
       "prometheus.podMonitor.enabled" $prometheus.podMonitor.enabled
       "prometheus.serviceMonitor.enabled" $prometheus.serviceMonitor.enabled
       "prometheus.prometheusRule.enabled" $prometheus.prometheusRule.enabled
@@ -99,6 +100,7 @@ of a kind that the installer may not read would fail the upgrade.
 {{- $names := dict
       "crds.keep" "keeping the CRDs and your pools through an uninstall"
       "rbac.asking" "lbctl's reachability tests"
+      "rbac.applicationReader" "the ClusterRole for lbctl what-if"
       "prometheus.podMonitor.enabled" "the PodMonitors"
       "prometheus.serviceMonitor.enabled" "the ServiceMonitors"
       "prometheus.prometheusRule.enabled" "the alerts"
