@@ -886,8 +886,8 @@ _ALL: Final = (
     Code(
         "LB203",
         "No rule for the request",
-        "No rule of an Ingress or HTTPRoute matches the host and path, or two compete for them.",
-        "Correct the URL or the rule. lbctl does not read other kinds of route, such as Traefik's IngressRoute.",
+        "No rule of an Ingress, HTTPRoute or IngressRoute matches the host and path, or two compete for them.",
+        "Correct the URL or the rule. lbctl does not read the rules of other kinds of route, or those in a controller's files.",
         Symptom.NONE,
     ),
     Code(
@@ -907,8 +907,8 @@ _ALL: Final = (
     Code(
         "LB206",
         "Controller ignores the Ingress",
-        "The controller's flags exclude the Ingress, or an annotation names something that the controller lacks.",
-        "Change the flag or the annotation.",
+        "The controller's flags exclude the Ingress or IngressRoute, or that names something which the controller lacks.",
+        "Change the flag, or the route's annotation or field.",
         Symptom.NONE,
     ),
     Code(

@@ -41,7 +41,8 @@ class Lookup:
             return facts
         namespace = self._namespace or credentials(self._options).namespace() or "default"
         if self.url is not None:
-            self.survey = await survey.of_url(client, namespace, self.url, self.resolved)
+            facts = await survey.with_pods(client, facts)
+            self.survey = await survey.of_url(client, namespace, self.url, self.resolved, facts)
         else:
             given_namespace, _, name = self.subject.name.rpartition("/")
             namespace = given_namespace or namespace

@@ -73,6 +73,8 @@ def controller_of(entry: Entry, routing: Routing, facts: Facts) -> Controller:
     services = published_services(entry, facts) or _linked_services(entry, routing, facts)
     if not services:
         services = _services_by_name(product, entry, routing, facts)
+    if not services and product == "traefik" and len(traefiks(facts)) == 1 and not entry.addresses:
+        services = list(traefiks(facts)[0].services)
     if facts.environment is None or facts.environment.pods is None:
         return Controller(tuple(services), None, product)
     pods = [pod for service in services for pod in pods_of(service, facts)]

@@ -1,19 +1,23 @@
-"""Finds the rule that takes a request, and the listeners that take a route. Pure."""
+"""Compares a request with hosts and paths, and finds the listeners that take a route. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
+from config.selectors import matches
+from lbctl.facts.model import Facts, labels_of
 from lbctl.routes.model import (
     Entry,
+    Fit,
     Gateway,
     HTTPRoute,
     Ingress,
     IngressRoute,
     Listener,
+    OtherRoute,
     Parent,
     PathMatch,
     Route,
@@ -24,19 +28,6 @@ from lbctl.routes.url import Url
 
 _PATTERN_START: Final = re.compile(r".[?{]|/?\*|\.[*+]|[(\[\\$+]")
 _REGEX_ANNOTATIONS: Final = ("/use-regex", "/rewrite-target", "/router.pathmatcher", "/path-regex")
-
-
-class _Precedence(NamedTuple):
-    """What makes a rule win over another, the most important first."""
-
-    exact_host: bool
-    host_length: int
-    right_address: bool
-    right_scheme: bool
-    unconditional: bool
-    exact_path: bool
-    path_length: int
-    published: bool
 
 
 def host_matches(pattern: str, host: str, *, any_depth: bool = False) -> bool:
@@ -61,13 +52,21 @@ def may_be_pattern(route: Route, rule: Rule) -> bool:
     return isinstance(route, Ingress) and any(key.endswith(_REGEX_ANNOTATIONS) for key in route.annotations)
 
 
-def _path_matches(route: Route, rule: Rule, path: str) -> bool:
-    """A regular expression is not run: its dialect is the controller's, and it may take for ever."""
-    if may_be_pattern(route, rule):
-        return path.lower().startswith(literal_path(rule).lower())
-    if rule.match is PathMatch.EXACT:
-        return path == rule.path
-    return f"{path}/".startswith(f"{rule.path.rstrip('/')}/")
+def has_prefix(path: str, prefix: str) -> bool:
+    """Return whether a path starts with the whole segments of a prefix."""
+    return f"{path}/".startswith(f"{prefix.rstrip('/')}/")
+
+
+def path_fit(route: Route, rule: Rule, path: str) -> Fit:
+    """Compare a path as the Ingress and Gateway API specifications do."""
+    by_specification = Fit.of(path == rule.path if rule.match is PathMatch.EXACT else has_prefix(path, rule.path))
+    if not may_be_pattern(route, rule):
+        return by_specification
+    is_plain = literal_path(rule) == rule.path
+    if is_plain and by_specification and (isinstance(route, Ingress) or path == rule.path):
+        return Fit.YES
+    # A regular expression is not run: its dialect is the controller's, and it may take for ever.
+    return min(Fit.MAYBE, Fit.of(path.lower().startswith(literal_path(rule).lower())))
 
 
 def named_listeners(parent: Parent, gateway: Gateway) -> list[Listener]:
@@ -82,6 +81,23 @@ def shares_host(listener: Listener, route: Route) -> bool:
         if host_matches(listener.host, host, any_depth=True) or host_matches(host, listener.host, any_depth=True):
             return True
     return False
+
+
+def allows(listener: Listener, gateway: Gateway, namespace: str, facts: Facts) -> bool:
+    """Return whether a listener admits the routes of a namespace, as far as is known."""
+    if listener.routes_from == "Same":
+        return namespace == gateway.namespace
+    labels = labels_of(facts.namespaces).get(namespace)
+    return listener.routes_from != "Selector" or labels is None or matches(listener.namespaces, labels)
+
+
+def attached_listeners(route: HTTPRoute, gateway: Gateway, facts: Facts) -> Iterator[Listener]:
+    """Yield the listeners of a Gateway that a route names, and that admit it."""
+    for parent in route.parents:
+        is_rejected = any(condition.type == "Accepted" and condition.status == "False" for condition in parent.conditions)
+        if (parent.kind, parent.key) == (gateway.kind, gateway.key) and not is_rejected:
+            named = named_listeners(parent, gateway)
+            yield from (listener for listener in named if allows(listener, gateway, route.namespace, facts))
 
 
 def takes(listener: Listener, url: Url) -> bool:
@@ -116,32 +132,14 @@ def rules_for_host(host: str, routing: Routing) -> Iterator[tuple[Route, Rule]]:
                     yield route, replace(rule, host=pattern)
 
 
-def route_for(url: Url, resolved: Collection[str], routing: Routing) -> Route | None:
-    """Return the route that takes a request, with only the rule that does."""
+def other_routes_for(host: str, routing: Routing) -> list[OtherRoute]:
+    """Return the routes of other kinds that name a host."""
+    return [route for route in routing.other_routes if any(host_matches(word, host, any_depth=True) for word in route.hosts)]
 
-    def precedence(candidate: tuple[Route, Rule]) -> _Precedence:
-        route, rule = candidate
-        addresses = {address for entry in entries_of(route, routing) for address in entry.addresses}
-        listeners = list(_listeners_of(route, routing))
-        leads_elsewhere = bool(addresses and known_ips) and addresses.isdisjoint(known_ips)
-        return _Precedence(
-            exact_host=rule.host == url.host,
-            host_length=len(rule.host),
-            right_address=not leads_elsewhere,
-            right_scheme=not listeners or any(takes(listener, url) for listener in listeners),
-            unconditional=not rule.needs,
-            exact_path=rule.match is PathMatch.EXACT,
-            path_length=0 if rule.match is PathMatch.DEFAULT else len(literal_path(rule)),
-            published=bool(addresses),
-        )
 
-    entries: list[Ingress | Gateway] = [*routing.ingresses, *routing.gateways]
-    known_ips = {address for entry in entries for address in entry.addresses if address in resolved}
-    matching = [(route, rule) for route, rule in rules_for_host(url.host, routing) if _path_matches(route, rule, url.path)]
-    if not matching:
-        return None
-    route, rule = max(matching, key=precedence)
-    return replace(route, rules=(rule,))
+def is_meant_for(rule: Rule, host: str) -> bool:
+    """Return whether a rule that misses a request may be the mistake. A redirect for many hosts is not."""
+    return bool(rule.backends) or rule.host == host
 
 
 def routes_to(service: str, routing: Routing) -> Iterator[Route]:

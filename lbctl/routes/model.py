@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum, IntEnum, auto
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from config.model import Selector
@@ -24,6 +24,27 @@ class PathMatch(Enum):
     """The controller decides: it may be a prefix or a regular expression."""
     DEFAULT = auto()
     """The default backend, for requests that no rule matches."""
+
+
+class Fit(IntEnum):
+    """Whether a request meets a condition. Only NO is false, and min() combines several."""
+
+    NO = 0
+    MAYBE = 1
+    YES = 2
+
+    @classmethod
+    def of(cls, condition: object) -> Fit:
+        """Return YES or NO."""
+        return cls.YES if condition else cls.NO
+
+
+class Miss(Enum):
+    """Why a rule does not take a request, although its host and path match."""
+
+    LISTENER = "it is not served for this scheme and port"
+    ADDRESS = "the URL leads to another controller"
+    CONDITIONS = "a plain GET lacks the method, header or query that it needs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,5 +314,5 @@ class Survey:
     """The keys of Traefik's Middlewares."""
     doubts: tuple[str, ...] = ()
     """Why the controller may choose another rule for the URL."""
-    misses_entry_point: bool = False
-    """Whether the URL is known to lead to no entry point of Traefik that serves the route."""
+    miss: Miss | None = None
+    """Why the route does not take the URL, if none does and it only comes closest."""

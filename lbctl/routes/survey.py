@@ -11,7 +11,7 @@ from controller.gateways.observe import GATEWAYS
 from controller.gateways.ownership import GROUP
 from lbctl.facts import api, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
-from lbctl.routes import matching, parse, read
+from lbctl.routes import matching, parse, read, selection
 from lbctl.routes.model import Gateway, Ingress, IngressRoute, Route, Routing, Survey
 from lbctl.routes.url import Url
 from metallb_py.kube.client import KubeClient
@@ -53,12 +53,16 @@ async def of_object(client: KubeClient, kind: str, namespace: str, name: str) ->
     return Survey(routing, (subject,), tuple(routes), all_listeners=True)
 
 
-async def of_url(client: KubeClient, namespace: str, url: Url, resolved: tuple[str, ...]) -> Survey:
-    """Return the survey of a URL whose host has these IPs."""
-    routing = await read.routing(client, namespace)
-    route = matching.route_for(url, resolved, routing)
-    survey = Survey(routing) if route is None else of_routes(routing, route)
-    return replace(survey, url=url, resolved=resolved)
+async def of_url(client: KubeClient, namespace: str, url: Url, resolved: tuple[str, ...], facts: Facts | None = None) -> Survey:
+    """Return the survey of a URL whose host has these IPs. The facts should have the environment."""
+    return of_request(await read.routing(client, namespace), url, resolved, facts or Facts())
+
+
+def of_request(routing: Routing, url: Url, resolved: tuple[str, ...], facts: Facts) -> Survey:
+    """Like of_url(), for routes that have been read."""
+    choice = selection.choose(url, resolved, routing, facts)
+    survey = Survey(routing) if choice.route is None else of_routes(routing, choice.route)
+    return replace(survey, url=url, resolved=resolved, doubts=choice.doubts, miss=choice.miss)
 
 
 async def of_backend(client: KubeClient, namespace: str, service: str) -> Survey | None:
@@ -120,8 +124,14 @@ async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namesp
     tried = await asyncio.gather(*attempts)
     for key in keys:
         facts = await pending_pods.read(client, facts, key)
-    with_pods = await environment.read(client, facts)
-    return replace(facts, pod_ports=dict(zip(keys, tried, strict=True)), environment=with_pods.environment)
+    return await with_pods(client, replace(facts, pod_ports=dict(zip(keys, tried, strict=True))))
+
+
+async def with_pods(client: KubeClient, facts: Facts) -> Facts:
+    """Return the facts with all Pods, which are listed only once. The hops say if that fails."""
+    if facts.environment is not None and facts.environment.pods is not None:
+        return facts
+    return replace(facts, environment=(await environment.read(client, facts)).environment)
 
 
 def _names_tls(key: str, survey: Survey, facts: Facts) -> bool:

@@ -1,4 +1,4 @@
-"""What Traefik's flags say about its entry points, and about the routes that it reads. Pure."""
+"""How Traefik routes: what its flags say about entry points and providers, and how it compares paths and ranks rules. Pure."""
 
 from __future__ import annotations
 
@@ -7,14 +7,18 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from lbctl.facts.model import PodInfo
+from lbctl.routes import matching
 from lbctl.routes.flags import common_flags, values_of
-from lbctl.routes.model import Ingress, IngressRoute
+from lbctl.routes.model import Fit, HTTPRoute, Ingress, IngressRoute, PathMatch, Route, Rule
 from metallb_py.kube.objects import Service
 
 ROUTER: Final = "traefik.ingress.kubernetes.io/router"
 CRD_PROVIDER: Final = "providers.kubernetescrd"
 INGRESS_PROVIDER: Final = "providers.kubernetesingress"
 _INTERNAL_ENTRY_POINT: Final = "traefik"
+_STRICT_PREFIXES: Final = f"{INGRESS_PROVIDER}.strictprefixmatching"
+_LOWEST_PRIORITY: Final = -(2**31)
+_INGRESS_MATCHERS: Final = {"Path": PathMatch.EXACT, "PathPrefix": PathMatch.PREFIX, "PathRegexp": PathMatch.PATTERN}
 _PROGRAM: Final = re.compile(r"(.*[/-])?traefik(-hub)?([:@][^/]*)?")
 """Its image or command, but not traefik/whoami or traefik-forward-auth."""
 _TCP_ADDRESS: Final = re.compile(r".*:(\d{1,5})(?:/tcp)?", re.IGNORECASE)
@@ -61,6 +65,28 @@ class Settings:
         """Return the only scheme with which an entry point serves a route."""
         return "https" if asks_for_tls(route) or self.is_on(f"entrypoints.{entry_point}.http.tls") else "http"
 
+    def fit(self, route: Ingress | IngressRoute, scheme: str, ports: Collection[int]) -> Fit:
+        """Return whether a route is served for a scheme, on one of the Pods' ports."""
+        if isinstance(route, IngressRoute) and self.obstacle(route):
+            return Fit.NO
+        entry_point = self.entry_point_at(ports)
+        if self.redirects(entry_point):
+            return self._fit_after_redirect(route)
+        if scheme == "http" and asks_for_tls(route):
+            return Fit.NO
+        if not entry_point:
+            is_usual = not named_entry_points(route) and (scheme == "http" or asks_for_tls(route))
+            return Fit.YES if is_usual else Fit.MAYBE
+        if _has_nginx_class(route):
+            return Fit.YES
+        fit = Fit.of(entry_point in self.entry_points_of(route) and scheme == self.scheme_of(route, entry_point))
+        has_selector = isinstance(route, IngressRoute) and self.is_on(f"{CRD_PROVIDER}.labelselector")
+        return min(fit, Fit.MAYBE) if has_selector else fit
+
+    def _fit_after_redirect(self, route: Ingress | IngressRoute) -> Fit:
+        """The client comes back with HTTPS, so the route of that request is the one to follow."""
+        return Fit.of(any(self.scheme_of(route, name) == "https" for name in self.entry_points_of(route)))
+
     def obstacle(self, route: IngressRoute) -> tuple[str, str] | None:
         """Return why an IngressRoute is not served, and the remedy."""
         if not self.known:
@@ -94,6 +120,79 @@ class Settings:
             if self.is_on(CRD_PROVIDER) and not self.is_on(f"{CRD_PROVIDER}.{option}"):
                 return f"it is {what}, which this Traefik does not allow", f"Start Traefik with --{CRD_PROVIDER}.{option}=true."
         return None
+
+
+def path_fit(route: Route, rule: Rule, path: str, settings: Settings) -> Fit:
+    """Compare a path as Traefik does. Outside the Gateway API, a prefix is plain text: /api matches /api-docs."""
+    if _has_nginx_class(route):
+        return matching.path_fit(route, rule, path)
+    match = _path_matcher(route, rule)
+    if match is PathMatch.EXACT:
+        return Fit.of(path == rule.path)
+    if match is PathMatch.PATTERN:
+        has_alternatives = "|" in re.sub(r"\([^()]*\)", "", rule.path)
+        start = matching.literal_path(rule)
+        may_match = path.startswith(start) if rule.path.startswith("^") else start in path
+        return Fit.MAYBE if may_match or has_alternatives else Fit.NO
+    by_text = Fit.of(path.startswith(rule.path))
+    by_segments = Fit.of(matching.has_prefix(path, rule.path))
+    if isinstance(route, IngressRoute):
+        return by_text
+    if isinstance(route, HTTPRoute) or settings.is_on(_STRICT_PREFIXES):
+        return by_segments
+    return by_text if settings.known or by_text == by_segments else Fit.MAYBE
+
+
+def _path_matcher(route: Route, rule: Rule) -> PathMatch:
+    if isinstance(route, Ingress) and rule.match is PathMatch.PATTERN:
+        return _INGRESS_MATCHERS.get(route.annotations.get(f"{ROUTER}.pathmatcher", ""), PathMatch.PREFIX)
+    return rule.match
+
+
+def priorities(route: Route, rule: Rule, listener_host: str, settings: Settings) -> tuple[int, int]:
+    """Return the lowest and the highest priority that Traefik may give a rule. The rule with the higher one wins."""
+    if isinstance(route, Ingress):
+        return _ingress_priorities(route, rule, settings)
+    if isinstance(route, IngressRoute):
+        return rule.priority, rule.priority
+    if rule.match is PathMatch.EXACT:
+        of_path = 100_000
+    else:
+        of_path = 1 if (rule.match, rule.path) == (PathMatch.PREFIX, "/") else 10_000 + 100 * len(rule.path)
+    base = of_path + rule.specificity + rule.priority
+    # The longest of the hosts that the route and the listener have in common counts.
+    hosts = [listener_host, *(sibling.host for sibling in route.rules)]
+    return base + len(rule.host), base + max(map(len, hosts))
+
+
+def _ingress_priorities(ingress: Ingress, rule: Rule, settings: Settings) -> tuple[int, int]:
+    """By default, it is the length of the rule in Traefik's own language, whose wording depends on its version and flags."""
+    annotated = ingress.annotations.get(f"{ROUTER}.priority", "")
+    if rule.match is PathMatch.DEFAULT:
+        return _LOWEST_PRIORITY, _LOWEST_PRIORITY
+    if re.fullmatch(r"-?[1-9]\d{0,18}", annotated):
+        return int(annotated), int(annotated)
+    hosts = [f"Host(`{rule.host}`) && " if rule.host else ""]
+    if rule.host.startswith("*"):
+        domain = rule.host[1:].replace(".", r"\.")
+        hosts.append(f"HostRegexp(`^[a-zA-Z0-9-]+{domain}$`) && ")
+    match = _path_matcher(ingress, rule)
+    matcher = next(name for name, meaning in _INGRESS_MATCHERS.items() if meaning is match)
+    paths = [f"{matcher}(`{rule.path}`)"]
+    if match is PathMatch.PREFIX and rule.path != "/":
+        bare = rule.path.removesuffix("/")
+        strict = f"(Path(`{bare}`) || PathPrefix(`{bare}/`))"
+        if not settings.known or _has_nginx_class(ingress):
+            paths.append(strict)
+        elif settings.is_on(_STRICT_PREFIXES):
+            paths = [strict]
+    lengths = [len(host + path) for host in hosts for path in paths]
+    return min(lengths), max(lengths)
+
+
+def _has_nginx_class(route: Route) -> bool:
+    """Such an Ingress is served by Traefik's imitation of ingress-nginx."""
+    return isinstance(route, Ingress) and "nginx" in route.wanted_class
 
 
 def named_entry_points(route: Ingress | IngressRoute) -> list[str]:

@@ -177,6 +177,7 @@ NEW_MEMBERS = {
         "PRODUCTS": "lbctl.analysis.doctor.cluster:PRODUCTS",
         "CheckOutput": "lbctl.analysis.doctor.framework:CheckOutput",
     },
+    "lbctl.routes.matching": {"route_for": "lbctl.routes.selection:route_for"},
     "lbctl.subjects": {"ingress_addresses": "lbctl.routes.read:ingress_addresses"},
     "metallb_py.telemetry.tls": {"self_signed": "metallb_py.telemetry.self_signed:self_signed"},
     "speaker.bfd.engine": {"Engine": "BfdEngine"},

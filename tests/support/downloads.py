@@ -35,6 +35,8 @@ def needed_by(items: Sequence[pytest.Item]) -> Iterator[Callable[[], object]]:
         yield downloads.for_api_server
     if system_tests:
         yield binaries.install
+    if any(test.path.name == "test_traefik_routing.py" for test in tests):
+        yield binaries.traefik
     if lacking("root"):
         return
     if any(test.nodeid.startswith(("tests/e2e/", "tests/interop/")) for test in tests):

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from config.selectors import matches
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
-from lbctl.facts.model import Facts, labels_of
+from lbctl.facts.model import Facts
 from lbctl.routes import matching
 from lbctl.routes.controllers import Controller, ports_to
 from lbctl.routes.model import Gateway, HTTPRoute, Listener, Parent, Routing, Survey
@@ -160,7 +159,7 @@ def _mismatch(route: HTTPRoute, parent: Parent, gateway: Gateway, survey: Survey
         hosts = some(rule.host for rule in route.rules)
         text = f"{gateway} listens for {some(listener.host for listener in named)}, but not for {hosts}"
         return failed(PARENT, "LB205", text, "Match the route's hostnames to the listener's hostname.")
-    allowing = [listener for listener in for_host if _allows(listener, gateway, route.namespace, facts)]
+    allowing = [listener for listener in for_host if matching.allows(listener, gateway, route.namespace, facts)]
     if not allowing:
         text = f"listener {for_host[0].name} of {gateway} allows no routes from namespace {route.namespace}"
         return failed(PARENT, "LB205", text, "Admit that namespace in the listener's allowedRoutes.namespaces.")
@@ -170,10 +169,3 @@ def _mismatch(route: HTTPRoute, parent: Parent, gateway: Gateway, survey: Survey
         result = failed if set(survey.resolved) <= set(gateway.addresses) else doubtful  # A proxy may end TLS before it.
         return result(PARENT, "LB205", text, "Add such a listener and attach the route to it, or correct the URL.")
     return None
-
-
-def _allows(listener: Listener, gateway: Gateway, namespace: str, facts: Facts) -> bool:
-    if listener.routes_from == "Same":
-        return namespace == gateway.namespace
-    labels = labels_of(facts.namespaces).get(namespace)
-    return listener.routes_from != "Selector" or labels is None or matches(listener.namespaces, labels)

@@ -10,7 +10,7 @@ from lbctl.analysis.requests.addresses import ADDRESS
 from lbctl.analysis.requests.results import failed, some, undecided, unread
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import Controller, entrances
-from lbctl.routes.model import IngressRoute, Survey
+from lbctl.routes.model import IngressRoute, Miss, Survey
 from lbctl.routes.traefik import Settings
 
 CONTROLLER: Final = "controller"
@@ -40,7 +40,7 @@ def _entry_point(route: IngressRoute, controller: Controller, survey: Survey, fa
         text = f"no port of Service {controller} is known to lead to {some(settings.entry_points_of(route))}"
         return Hop(ENTRY_POINT, State.NOT_TESTED, text, hint="If it is meant for external clients, correct spec.entryPoints.")
     text = some(f"{name}, for {scheme.upper()} on port {port}" for scheme, port, name in served)
-    if survey.url is None or not survey.misses_entry_point:
+    if survey.url is None or survey.miss is not Miss.LISTENER:
         return Hop(ENTRY_POINT, State.OK, text)
     # A proxy before the controller may change the scheme and the port.
     result = failed if set(survey.resolved) <= set(controller.addresses) else undecided

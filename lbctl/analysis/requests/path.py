@@ -186,6 +186,8 @@ class _Walk:
             if self._has_all_rules(route) and not any(section.fails for section in behind):
                 hops += gateways.references(route)
         hops += rules.rules(route, controllers, survey.routing)
+        if not any(hop.state is State.FAIL for hop in hops):
+            hops += rules.choice(survey)
         return [self._section(route, hops), *behind]
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
 from typing import Final
@@ -18,6 +18,7 @@ from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule, Survey
 from lbctl.routes.url import Url, ip_of
 
 RULE: Final = "rule"
+CHOICE: Final = "choice of rule"
 _SPLITTING_ANNOTATIONS: Final = ("/canary", "/router.entrypoints", "/router.priority")
 """With these, two Ingresses have the same host and path on purpose."""
 
@@ -30,6 +31,14 @@ def rules(route: Route, controllers: Sequence[Controller], routing: Routing) -> 
     passed = [hop.text for hop in hops if hop.state is State.OK]
     others = [hop for hop in hops if hop.state is not State.OK]
     return [Hop(RULE, State.OK, join_limited(passed, 8)), *others] if passed else others
+
+
+def choice(survey: Survey) -> Iterator[Hop]:
+    """Yield a hop unless the URL is known to get the survey's rule."""
+    if survey.miss is not None:
+        yield Hop(CHOICE, State.NOT_TESTED, f"this rule only comes closest: {survey.miss.value}")
+    elif survey.doubts:
+        yield Hop(CHOICE, State.NOT_TESTED, some(survey.doubts))
 
 
 def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: Routing) -> Hop:
@@ -74,17 +83,20 @@ def _rival(ingress: Ingress, rule: Rule, routing: Routing) -> Ingress | None:
 def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
     """Return the hop of a URL that no known rule takes. An unknown host is no failure, because not all routes are read."""
     routing = survey.routing
-    if not (routing.ingresses.complete and routing.http_routes.complete):
-        hop = unread(RULE, "the Ingresses and HTTPRoutes of all namespaces")
+    if not (routing.ingresses.complete and routing.http_routes.complete and routing.ingress_routes.complete):
+        hop = unread(RULE, "the Ingresses, HTTPRoutes and IngressRoutes of all namespaces")
         return replace(hop, text=f"no known rule matches, but {hop.text}")
+    if others := matching.other_routes_for(url.host, routing):
+        return Hop(RULE, State.NOT_TESTED, f"no known rule matches, but lbctl does not follow {some(others)}")
     paths = []
     for route, rule in matching.rules_for_host(url.host, routing):
-        paths.append(f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule.path} in {route}")
+        if matching.is_meant_for(rule, url.host):
+            paths.append(f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule.path} in {route}")
     if paths:
         advice = "Add a rule for that path, or use a prefix that covers it."
         return failed(RULE, "LB203", f"no rule for {url.host} matches the path {url.path}; there is {some(paths)}", advice)
     hosts = sorted({rule.host for route in routing.routes for rule in route.rules} - {""})
-    text = f"no Ingress or HTTPRoute has a rule for the host {url.host}"
+    text = f"no Ingress, HTTPRoute or IngressRoute has a rule for the host {url.host}"
     published = {address for entry in (*routing.ingresses, *routing.gateways) for address in entry.addresses}
     if plain := [service.key for ip in survey.resolved if ip not in published for service in services_at(ip, facts)]:
         advice = (
@@ -95,5 +107,5 @@ def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
         return failed(RULE, "LB203", text, f"Rules match the name in the URL. Use one of these: {some(hosts)}.")
     if similar := get_close_matches(url.host, hosts):
         text += f"; there is {some(similar)}"
-    advice = "Add a rule for that host, unless another kind of route has one, such as Traefik's IngressRoute."
+    advice = "Add a rule for that host, unless another kind of route or a file of the controller has one."
     return undecided(RULE, "LB203", text, advice)

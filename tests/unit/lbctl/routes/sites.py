@@ -5,9 +5,9 @@ from functools import partial
 
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Environment
-from lbctl.routes import matching, parse
+from lbctl.routes import parse
 from lbctl.routes.model import Listed, ListOutcome, Routing
-from lbctl.routes.survey import of_routes
+from lbctl.routes.survey import of_request, of_routes
 from lbctl.routes.url import parse_url
 from metallb_py.kube.resources import INGRESSES
 from tests.support.lbctl.clusters import (
@@ -117,7 +117,7 @@ def routing_of(*documents):
 
 
 def site(subject, *changes, resolved=(ADDRESS,)):
-    """Return the survey of "Ingress", "HTTPRoute" or a URL, and the facts."""
+    """Return the survey of a kind of route or of a URL, and the facts."""
     usual = (
         *(a_pool(), an_advertisement(), front(), endpoints("traefik"), announced("n2", "traefik"), traefik()),
         *(backend(), endpoints("shop"), pod("shop"), ingress_class(), ingress(), gateway_class(), gateway(), http_route()),
@@ -127,14 +127,12 @@ def site(subject, *changes, resolved=(ADDRESS,)):
     facts = a_cluster(*(document for document in documents if document["kind"] != "Pod"))
     facts = replace(facts, environment=Environment(pods=parsed_pods(*documents)))
     routing = routing_of(*documents)
-    url = parse_url(subject) if "://" in subject else None
-    route = (
-        matching.route_for(url, resolved, routing) if url else next(route for route in routing.routes if route.kind == subject)
-    )
+    if "://" in subject:
+        survey = of_request(routing, parse_url(subject), resolved, facts)
+    else:
+        survey = of_routes(routing, next(route for route in routing.routes if route.kind == subject))
     survey = replace(
-        of_routes(routing, *filter(None, [route])),
-        url=url,
-        resolved=resolved if url else (),
+        survey,
         policies=listed(documents, "NetworkPolicy"),
         grants=listed(documents, "ReferenceGrant"),
         middlewares=frozenset({"default/strip-prefix"}),

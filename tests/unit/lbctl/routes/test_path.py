@@ -22,6 +22,7 @@ from tests.unit.lbctl.routes.sites import (
     http_route,
     ingress,
     ingress_class,
+    ingress_route,
     matching_header,
     pod,
     policy,
@@ -46,6 +47,11 @@ NGINX_TLS = {"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"}
 NGINX_REDIRECT = {"nginx.ingress.kubernetes.io/permanent-redirect": "https://example.org"}
 TRAEFIK_TLS = {"traefik.ingress.kubernetes.io/service.serversscheme": "https"}
 NAMED_HTTPS = [{"name": "https", "port": 80}]
+WIKI = "http://wiki.example.net"
+CRD = "--providers.kubernetesCRD"
+WITH_CRD = traefik(CRD)
+BOTH = [{"port": 80}, {"name": "https", "port": 443, "targetPort": 8443}]
+REDIRECT = ("--entryPoints.secure.address=:8443", "--entryPoints.web.http.redirections.entryPoint.to=:443")
 
 HEALTHY = {
     "plain": ["Ingress"],
@@ -69,8 +75,27 @@ HEALTHY = {
     "wildcard": [URL, ingress(host="*.example.com")],
     "exact host first": [URL, ingress("all", host="*.example.com", to="gone")],
     "longest path first": [f"{URL}/api/1", ingress(path="/api/"), ingress("root", to="gone")],
-    "pattern": [f"{URL}/api/1", ingress(path="/api(/|$)(.*)", match="ImplementationSpecific")],
+    "pattern": [f"{URL}/api/1", ingress(path="/api(/|$)(.*)", match="ImplementationSpecific"), NGINX],
     "route": ["HTTPRoute"],
+    "IngressRoute": ["IngressRoute", ingress_route(entryPoints=["web"]), WITH_CRD],
+    "IngressRoute by URL": [WIKI, ingress_route(), WITH_CRD],
+    "Traefik with a file": [WIKI, ingress_route(entryPoints=["other"]), traefik("--configFile=/traefik.yaml")],
+    "Traefik's dashboard": [
+        "IngressRoute",
+        ingress_route(services=[{"kind": "TraefikService", "name": "api@internal"}]),
+        WITH_CRD,
+    ],
+    "redirecting entry point": [
+        WIKI,
+        ingress_route(entryPoints=["secure"], tls={}),
+        traefik(CRD, *REDIRECT),
+        front(ports=BOTH),
+    ],
+    "middlewares": [
+        "IngressRoute",
+        ingress_route(rule={"middlewares": [{"name": "strip-prefix"}, {"name": "a@file"}]}),
+        WITH_CRD,
+    ],
     "listener's host": ["http://a.b.example.org", http_route(hosts=()), gateway(hostname="*.example.org")],
     "header match": ["HTTPRoute", matching_header("X-Tenant")],
     "redirect": ["HTTPRoute", http_route(rule={"filters": [{"type": "RequestRedirect"}]})],
@@ -111,10 +136,23 @@ MISTAKES = {
     "WARN LB209 default/only": ["Ingress", policy()],
     "WARN LB209 own port": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 80}]})],
     "UNKNOWN LB203 the host a.shop": [f"http://a.{HOST}", ingress(host="*.example.com")],
-    "FAIL LB203 the path /apis": [f"{URL}/apis", ingress(path="/api")],
+    "FAIL LB203 the path /apis": [f"{URL}/apis", ingress(path="/api"), NGINX],
     "FAIL LB203 exactly /": [f"{URL}/cart", ingress(match="Exact")],
     "FAIL LB203 the name in the URL": [f"http://{ADDRESS}"],
     "FAIL LB211 443/TCP": [f"https://{HOST}"],
+    "FAIL LB206 reads no IngressRoutes": ["IngressRoute", ingress_route()],
+    "FAIL LB206 of class edge": [WIKI, ingress_route(), traefik(f"{CRD}.ingressClass=edge")],
+    "FAIL LB206 only namespace edge": ["IngressRoute", ingress_route(), traefik(f"{CRD}.namespaces=edge")],
+    "FAIL LB206 spec.entryPoints": ["IngressRoute", ingress_route(entryPoints=["websecure"]), WITH_CRD],
+    "FAIL LB206 not served for HTTP on port 80": [WIKI, ingress_route(tls={}), WITH_CRD],
+    "FAIL LB206 default/auth does not": ["IngressRoute", ingress_route(rule={"middlewares": [{"name": "auth"}]}), WITH_CRD],
+    "FAIL LB206 allowcrossnamespace": [
+        "IngressRoute",
+        ingress_route(services=[{"name": "wiki", "namespace": "team", "port": 80}]),
+        an_object("Service", "wiki", "team"),
+        WITH_CRD,
+    ],
+    "FAIL LB204 default/wiki does not exist": [WIKI, ingress_route(to="wiki"), WITH_CRD],
     "FAIL LB200 GatewayClass eg": ["HTTPRoute", gateway("eg")],
     "FAIL LB200 has accepted": ["HTTPRoute", gateway_class([]), gateway() | {"status": {}}, http_route(conditions=[])],
     "FAIL LB205 entry point": ["HTTPRoute", gateway(conditions=[UNRESOLVED | {"reason": "PortUnavailable"}])],
@@ -161,6 +199,7 @@ def test_a_name_fails_only_if_nothing_can_forward_its_ip(resolved, status):
         (["Ingress", ingress(host="*.example.com", path="/api(/|$)(.*)")], "http://lbctl-probe.example.com/api"),
         (["Ingress", ingress(host="")], f"http://{ADDRESS}/"),
         (["HTTPRoute"], "http://app.example.org/"),
+        (["IngressRoute", ingress_route("Host(`a.example`) && PathPrefix(`/b`)"), WITH_CRD], "http://a.example/b"),
     ],
 )
 def test_the_url_that_probe_chooses(changes, url):
