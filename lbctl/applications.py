@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from lbctl.facts import workloads
 from lbctl.facts.collect import collect_facts
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Facts, PodInfo
@@ -17,8 +18,11 @@ from lbctl.routes import read, traefik
 from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
-from metallb_py.kube.objects import Pod
-from metallb_py.kube.resources import INGRESSES, PODS
+from metallb_py.kube.objects import KeyedObject, Pod
+from metallb_py.kube.resources import INGRESSES, PODS, Resource
+from speaker.lost_pods import has_claim
+
+T = TypeVar("T", bound=KeyedObject)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +37,9 @@ class Applications:
     """The other routes, and their Gateways."""
     traefik_pods: tuple[PodInfo, ...] | None = None
     """Their flags say which Traefik serves an IngressRoute. They are read only if there is one."""
+    volumes: tuple[workloads.PersistentVolume, ...] = ()
+    deployments: tuple[workloads.Deployment, ...] = ()
+    """Both only refine what is said about a single Pod, and are empty if they could not be listed."""
 
 
 UNREAD: Final = Applications()
@@ -62,13 +69,28 @@ async def _read(client: KubeClient, namespace: str) -> Applications:
     outcomes = {INGRESSES.plural: ingresses.outcome, **routing.unlisted}
     forbidden = tuple(plural for plural, outcome in outcomes.items() if outcome is ListOutcome.FORBIDDEN)
     try:
-        listing = await client.list_all(PODS.reduced(_owners_and_volumes))
+        listing = await client.list_all(workloads.PODS.reduced(_owners_and_placement))
     except Forbidden:
         return Applications(ingresses, None, (*forbidden, PODS.plural), routing)
     except KubeError:
         return Applications(ingresses, None, forbidden, routing)
     traefik_pods = await _traefik_pods(client) if routing.ingress_routes.items else None
-    return Applications(ingresses, {pod.key: pod for pod in listing.items}, forbidden, routing, traefik_pods)
+    pods: dict[str, Pod] = {pod.key: pod for pod in listing.items}
+    denied = list(forbidden)
+    volumes = await _optional(client, workloads.PERSISTENT_VOLUMES, denied) if any(map(has_claim, pods.values())) else ()
+    deployments = await _optional(client, workloads.DEPLOYMENTS, denied)
+    return Applications(ingresses, pods, tuple(denied), routing, traefik_pods, volumes, deployments)
+
+
+async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[str]) -> tuple[T, ...]:
+    """Return all objects of a kind, or none if that fails. Without the permission, its name is added to `forbidden`."""
+    try:
+        listing = await client.list_all(resource)
+    except KubeError as error:
+        if isinstance(error, Forbidden):
+            forbidden.append(resource.plural)
+        return ()
+    return tuple(listing.items)
 
 
 async def _traefik_pods(client: KubeClient) -> tuple[PodInfo, ...] | None:
@@ -79,5 +101,7 @@ async def _traefik_pods(client: KubeClient) -> tuple[PodInfo, ...] | None:
     return tuple(filter(traefik.is_traefik, listing.items))
 
 
-def _owners_and_volumes(pod: Pod) -> Pod:
-    return Pod(metadata=replace(pod.metadata, labels=None, annotations=None), spec=replace(pod.spec, containers=None))
+def _owners_and_placement(pod: workloads.Pod) -> workloads.Pod:
+    labels = {key: value for key, value in (pod.metadata.labels or {}).items() if key == workloads.TEMPLATE_HASH}
+    metadata = replace(pod.metadata, labels=labels, annotations=None)
+    return workloads.Pod(metadata=metadata, spec=replace(pod.spec, containers=None))

@@ -40,6 +40,7 @@ from lbctl.output.terminal import progress
 READY = "Ready to migrate: no prerequisites and no behaviour changes found."
 READY_WITH_NOTES = "Ready to migrate: no prerequisites are left."
 HOW_TO_ACCEPT = "If you have dealt with an entry marked [NAME] in a way that lbctl cannot see, pass --accept NAME."
+WHAT_IF = "To see which outages the switch would shorten, run `lbctl what-if`."
 INCOMPLETE = "Incomplete: no prerequisites found, but not everything could be checked."
 
 
@@ -126,6 +127,8 @@ def _plan(options: argparse.Namespace) -> int:
         print(f"--accept {sanitize(name)}: this plan has no such prerequisite", file=sys.stderr)
     if any(speakers.version is None for speakers in migration.speakers):
         print("MetalLB's version is unknown. Pass --metallb-version to compare with the release that you run.", file=sys.stderr)
+    if migration.speakers and options.output not in {"json", "yaml"}:
+        print(format_line(WHAT_IF), file=sys.stderr)
     if options.files:
         print("Only files were read. Run lbctl migrate plan without files to check the cluster too.", file=sys.stderr)
     return status

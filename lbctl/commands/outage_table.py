@@ -2,66 +2,135 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
-from itertools import groupby
 from typing import Any, Final
 
-from config.text import join_limited
-from lbctl.analysis.outages.forecast import Forecast, Row
+from config.text import LINE_MAX, join_limited
+from lbctl.analysis.outages.forecast import SWITCH, Forecast, Row
+from lbctl.analysis.outages.groups import groups
 from lbctl.analysis.outages.limits import Cause
 from lbctl.output.formats import format_message, format_table
 
 SUBJECTS_SHOWN: Final = 5
+_TARGETS_SHOWN: Final = 3
+_ALL_NAMED_MAX: Final = 15
+"""Up to this many rows, nothing is shortened to "and 3 more"."""
 
 
 def lines(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     """Yield the table, the remedies, and what the forecast does not know."""
-    yield _table(forecast, wide=wide) if forecast.rows else "No LoadBalancer Services or Ingresses found."
-    if remedies := forecast.remedies:
-        yield "\nTo shorten the outages:"
-    for remedy, subjects in remedies.items():
-        names = join_limited(list(map(str, subjects)), len(subjects) if wide else SUBJECTS_SHOWN)
-        yield format_message(f"  {names}: {remedy}", indent="    ")
+    if forecast.runs_metallb:
+        yield format_message("Found MetalLB. SWITCHED is the outage with metallb-py's recommended install.", indent="")
+        yield ""
+    if not forecast.rows:
+        yield "No LoadBalancer Services or routes found."
+    elif wide:
+        yield _table(forecast, _wide_cells(forecast), wide=True)
+    else:
+        yield from _folded_table(forecast)
+    if forecast.savings:
+        yield ""
+        yield format_message(forecast.savings, indent="")
+    yield from _remedies(forecast, wide=wide)
     yield ""
     yield format_message(forecast.caveat, indent="")
     for gap in forecast.gaps:
         yield format_message(f"warning: {gap}")
 
 
-def _table(forecast: Forecast, *, wide: bool) -> str:
-    """Return the table. Namespaces are headings, because 80 columns have no room for them beside the names."""
-    has_headings = len({row.subject.namespace for row in forecast.rows}) > 1
-    cells = [["NAME", "WORST NODE", "OUTAGE", "BECAUSE"]]
-    for namespace, rows in groupby(forecast.rows, lambda row: row.subject.namespace):
-        if has_headings:
-            cells.append([f"[{namespace}]", "", "", ""])
-        for row in rows:
-            clauses = filter(None, (row.loss.weakest_link.because, row.loss.takeover))
-            cells.append([str(row.subject), forecast.worst_nodes(row), str(row.loss.outage), "; ".join(clauses)])
-    if len(forecast.nodes) == 1:
-        cells = [[name, *rest] for name, _node, *rest in cells]
-    return format_table(cells[0], cells[1:], wide=wide)
+def _folded_table(forecast: Forecast) -> Iterator[str]:
+    """Yield a table with a row for each cause. The names are in the last column, which wraps and cuts none."""
+    most = _ALL_NAMED_MAX if len(forecast.rows) <= _ALL_NAMED_MAX else SUBJECTS_SHOWN
+    uses = Counter(str(row.subject) for row in forecast.rows)
+    cells = []
+    for group in groups(forecast):
+        subjects = [row.subject for row in group.part.rows]
+        names = [str(subject) if uses[str(subject)] == 1 else subject.with_namespace for subject in subjects]
+        clauses = "; ".join(filter(None, (group.because, group.takeover)))
+        text = ": ".join(filter(None, (join_limited(names, most), clauses)))
+        cells.append(
+            {"OUTAGE": group.outage, "SWITCHED": group.switched, "WORST NODE": group.worst_nodes, "WHAT, AND WHY": text}
+        )
+    yield _table(forecast, cells, wide=False)
+    if len(forecast.rows) > _ALL_NAMED_MAX:
+        yield "Add -o wide to see all names."
+
+
+def _wide_cells(forecast: Forecast) -> list[dict[str, object]]:
+    return [
+        {
+            "NAMESPACE": row.subject.namespace,
+            "NAME": row.subject,
+            "WORST NODE": forecast.worst_nodes(row),
+            "OUTAGE": row.loss.outage,
+            "SWITCHED": row.switched and row.switched.loss.outage,
+            "BECAUSE": "; ".join(filter(None, (row.because, row.loss.takeover))),
+        }
+        for row in forecast.by_harm
+    ]
+
+
+def _table(forecast: Forecast, cells: Sequence[dict[str, Any]], *, wide: bool) -> str:
+    """Return a table of cells by header, without the columns that say nothing in this forecast."""
+    columns = list(cells[0])
+    if not forecast.runs_metallb:
+        columns.remove("SWITCHED")
+    lacks_room = forecast.runs_metallb and not wide
+    if len(forecast.nodes) == 1 or lacks_room:
+        columns.remove("WORST NODE")
+    headers = ["TODAY" if column == "OUTAGE" and forecast.runs_metallb else column for column in columns]
+    return format_table(headers, [[row[column] for column in columns] for row in cells], wide=wide)
+
+
+def _remedies(forecast: Forecast, *, wide: bool) -> Iterator[str]:
+    remedies = forecast.remedies
+    if remedies:
+        yield "\nTo shorten what a switch leaves:" if forecast.runs_metallb else "\nTo shorten the outages:"
+    names_all = wide or len(forecast.rows) <= _ALL_NAMED_MAX
+    for remedy, subjects in remedies.items():
+        names = join_limited([subject.with_namespace for subject in subjects], len(subjects) if names_all else _TARGETS_SHOWN)
+        yield format_message(f"  {names}: {remedy}", indent="    ", longest=len(names) + LINE_MAX)
 
 
 def as_data(forecast: Forecast) -> dict[str, Any]:
     """Return the forecast for JSON and YAML."""
-    rows = list(map(_row_data, forecast.rows))
-    return {"nodes": forecast.nodes, "outages": rows, "gaps": forecast.gaps, "caveat": forecast.caveat}
+    return {
+        "nodes": forecast.nodes,
+        "outages": list(map(_row_data, forecast.rows)),
+        "gaps": forecast.gaps,
+        "caveat": forecast.caveat,
+        "load_balancer": "MetalLB" if forecast.runs_metallb else "metallb-py",
+    }
 
 
 def _row_data(row: Row) -> dict[str, Any]:
+    data = row.subject._asdict() | _loss_data(row)
+    if row.switched is not None:
+        data["remedy"] = SWITCH if row.gains else row.switched.loss.weakest_link.remedy
+        data["switched"] = _loss_data(row.switched)
+    return data
+
+
+def _loss_data(row: Row) -> dict[str, Any]:
     loss = row.loss
+    others = dict.fromkeys((*loss.causes, *row.ties))
+    others.pop(loss.weakest_link, None)
     return {
-        **row.subject._asdict(),
         "node": loss.node,
         "worst_nodes": row.nodes,
         **_cause_data(loss.weakest_link),
         "successors": None if loss.successors is None else asdict(loss.successors),
-        "other_causes": [_cause_data(cause) for cause in loss.causes[1:] if cause.because],
+        "other_causes": [_cause_data(cause) for cause in others if cause.because],
     }
 
 
 def _cause_data(cause: Cause) -> dict[str, Any]:
-    outage = cause.outage
-    return {"outage": outage.length.name.lower(), "outage_s": outage.seconds, "because": cause.because, "remedy": cause.remedy}
+    return {
+        "outage": cause.outage.length.name.lower(),
+        "outage_s": cause.outage.seconds,
+        "because": cause.because,
+        "remedy": cause.remedy,
+        "workload": cause.workload or None,
+    }

@@ -136,5 +136,8 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
         rows = [row for row in predicted.rows if row.subject.namespace == namespace or row.subject.kind is Kind.DNS]
         predicted = replace(predicted, rows=tuple(rows))
     status = render_forecast(predicted, options.fail_above, options.output)
+    if facts.runs_metallb:  # It has no /status, and older releases lack some CRDs.
+        unexpected = (failure for failure in facts.read_failures if "/status" not in failure.what and not failure.crd_missing)
+        facts = replace(facts, read_failures=tuple(unexpected))
     collect.print_sources(facts, status, options)
     return status

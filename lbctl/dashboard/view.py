@@ -14,6 +14,7 @@ from lbctl.analysis.explain.hops import PacketPath, follow
 from lbctl.analysis.explain.related import with_warnings
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.outages.forecast import Forecast, forecast
+from lbctl.analysis.outages.groups import Group, groups
 from lbctl.analysis.overview import explanations, overview
 from lbctl.applications import UNREAD, Applications
 from lbctl.facts.model import Facts
@@ -42,6 +43,11 @@ class View:
     unread: tuple[str, ...]
     complete: Mapping[str, bool]
     """For each table, whether it has all rows."""
+
+    @property
+    def outages(self) -> list[Group]:
+        """The forecast's rows, folded by cause."""
+        return [] if self.forecast is None else groups(self.forecast)
 
 
 def view(facts: Facts, applications: Applications = UNREAD) -> View:

@@ -216,6 +216,7 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
         return None
     container = _container_named(component, spec)
     changed_at = metadata.get("deletionTimestamp") or metadata.get("creationTimestamp")
+    variables = {variable.get("name"): variable.get("value") for variable in container.get("env") or ()}
     return Daemon(
         component=component,
         node=str(spec.get("nodeName") or ""),
@@ -231,6 +232,8 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
         revision=str(labels.get(REVISION_LABEL) or ""),
         transition=_transition(metadata, status),
         transition_at=datetime.fromisoformat(changed_at).timestamp() if changed_at else 0.0,
+        bgp_mode=str(variables.get("METALLB_BGP_TYPE") or ""),
+        has_memberlist="METALLB_NODE_NAME" not in variables or "METALLB_ML_BIND_ADDR" in variables,
     )
 
 

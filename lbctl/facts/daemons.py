@@ -33,6 +33,7 @@ class ServiceAccount:
 
 
 STATUS_READER: Final = ServiceAccount("status-reader", "create on serviceaccounts/token", "manifests/base/15-reader.yaml")
+NO_STATUS: Final = ReadFailure("/status of the daemons", "they are MetalLB's, which have none")
 TOKEN_LIFETIME_S: Final = 600
 """The minimum that the API server accepts."""
 TIMEOUT_S: Final = 5.0
@@ -49,6 +50,8 @@ async def query(client: KubeClient, facts: Facts) -> Facts:
     daemons = [daemon for daemon in all_daemons if _can_be_queried(daemon)]
     if not daemons:
         return facts
+    if all(daemon.has_metallb_image for daemon in daemons):
+        return facts.with_statuses((), [NO_STATUS])
     daemons.sort(key=_query_order)
     queried = daemons[:MAX_DAEMONS]
     skipped = daemons[MAX_DAEMONS:]

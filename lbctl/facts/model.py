@@ -18,6 +18,7 @@ from typing import Any, Final, Literal, TypeVar
 
 from msgspec import UNSET, UnsetType
 
+from config.networks import NETWORKS
 from config.text import join_limited
 from lbctl.facts.statuses import AnyStatus, Decoded, decode, name_of
 from metallb_py.bootstrap.flags import is_on
@@ -29,6 +30,7 @@ from metallb_py.status.speaker import SpeakerStatus
 Status = Mapping[str, Any]
 """The JSON of a /status, before it is decoded."""
 Section = TypeVar("Section")
+OUR_IMAGE: Final = "metallb-py"
 TRANSITION_MAX_S: Final = 120
 """How long a Pod may take to start, with the pull of its image, or to stop. After that it is stuck."""
 
@@ -87,11 +89,22 @@ class Daemon:
     transition: Transition = Transition.NONE
     transition_at: float = 0.0
     """When it was created or deleted, in Unix seconds."""
+    bgp_mode: str = ""
+    """The value of METALLB_BGP_TYPE."""
+    has_memberlist: bool = True
+    """False if its variables are known, and give memberlist no address."""
 
     @property
     def home(self) -> str:
         """Its node, even before it is scheduled; empty if it has none."""
         return self.node or self.meant_for
+
+    @property
+    def has_metallb_image(self) -> bool:
+        """Whether its image is named after its component, as MetalLB's are. We have one image for both."""
+        _, _, name_and_tag = self.image.rpartition("/")
+        name, _, _ = name_and_tag.partition(":")
+        return self.component in name and OUR_IMAGE not in self.image
 
     def is_on(self, flag: str) -> bool:
         """Return whether a boolean command-line flag is on."""
@@ -348,6 +361,17 @@ class Facts:
     def is_absent(self) -> bool:
         """Whether nothing is installed, and no daemon has answered either."""
         return bool(self.not_installed) and not self.statuses
+
+    @property
+    def runs_metallb(self) -> bool:
+        """Whether a speaker is MetalLB's. If an image may be either product, only ours has a /status or publishes subnets."""
+        speakers = self.daemons_of("speaker")
+        if any(speaker.has_metallb_image for speaker in speakers):
+            return True
+        annotations = (state.metadata.annotations or {} for state in self.states or ())
+        if self.statuses or any(NETWORKS in keys for keys in annotations):
+            return False
+        return any("metallb" in speaker.image and OUR_IMAGE not in speaker.image for speaker in speakers)
 
     @property
     def has_all_config(self) -> bool:

@@ -228,6 +228,8 @@ class Taint(ApiStruct, frozen=True, kw_only=True):
     """A taint of a Node."""
 
     key: str = ""
+    value: str = ""
+    effect: str = ""
 
 
 class NodeSpec(ApiStruct, frozen=True, kw_only=True):

@@ -134,7 +134,7 @@ def test_a_power_cut_costs_what_was_predicted(cluster, traefik_ip):
     assert overview.returncode == 1
     assert {name: predicted[name]["outage_s"] for name in LIMITS_S} == LIMITS_S
     assert predicted["web"]["successors"]["layer2"] == cluster.announcer(web_ip)
-    assert predicted["wiki"]["outage"] == "minutes"
+    assert predicted["wiki"]["outage"] == "until_repair"  # Its nodeName ties every replacement to the dead node.
     assert outages_s.pop("wiki") > LIMITS_S["files"]
     assert outages_s["files"] > 20
     assert not {name: seconds for name, seconds in outages_s.items() if seconds > LIMITS_S[name]}

@@ -20,8 +20,8 @@ from config.model import NodeName, ServiceKey
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.analysis.outages.site import Site
+from lbctl.analysis.outages.switch import WAITS
 from metallb_py.kernel.netfilter.flows import Frontend
-from metallb_py.kube.objects import Pod
 from speaker import lost_pods
 from speaker.decide.failover_scope import ANNOTATION
 from speaker.steering.avoidance import endpoints
@@ -29,10 +29,10 @@ from speaker.steering.avoidance.cluster_ips import ClusterIpTable
 from speaker.steering.avoidance.endpoints import PodRedirects, Redirects
 from speaker.steering.avoidance.pod_choice import is_ip, listings_of
 
-_TWO_NODES: Final = "Run Pods on two nodes."
 _OPT_IN: Final = f"If its Pods are interchangeable, annotate the Service with {ANNOTATION}=true."
 _COVER: Final = "Let fast failover cover the Pods (docs/how-to/recommended-install.md#choose-the-pods)."
 _RETRY: Final = "Let the ingress controller retry on another Pod."
+_UNPUBLISH: Final = "Remove publishNotReadyAddresses, unless the Pods need it to find each other."
 _USE_LOCAL: Final = "Set externalTrafficPolicy: Local."
 
 
@@ -52,18 +52,14 @@ class DeadPods:
         if self._site.ready[key].keys() != {self._node}:
             return []
         pods = self._site.pods_on(self._node, key)
-        name = self._name(key)
-        because = f"{name} has one Pod" if len(pods) == 1 else f"all Pods of {name} are on {self._node}"
-        can_schedule = len(self._site.nodes) > 1 and self._api_loss is None
-        is_replaced = can_schedule and any(map(_may_move, pods.values()))
-        return [Cause(limits.MINUTES if is_replaced else limits.UNTIL_REPAIR, because, _TWO_NODES)]
+        return [self._site.last_pods.cause(self._name(key), list(pods.values()), self._node, self._api_loss)]
 
     def by_external_ip(self, key: ServiceKey) -> list[Cause]:
         """Return the causes for the clients of a Service with externalTrafficPolicy Cluster."""
         objection = self._external_redirects.skipped.get(key)
         if any(port.protocol == "SCTP" for port in self._site.services[key].spec.ports or ()):
             objection = "it has an SCTP port"
-        if objection:
+        if objection and self._features.no_avoidance is not WAITS:
             return self._causes(key, Weakness(self._about(key, objection), _USE_LOCAL))
         return self._causes(key, self._features.no_avoidance)
 
@@ -91,6 +87,8 @@ class DeadPods:
     def _causes(self, key: ServiceKey, *obstacles: Weakness | None) -> list[Cause]:
         """Return the causes, given what keeps traffic steering from redirecting."""
         weaknesses = [obstacle for obstacle in obstacles if obstacle is not None]
+        if WAITS in weaknesses:  # What keeps our own features from working says nothing about MetalLB.
+            weaknesses = [WAITS]
         if not weaknesses:
             return [self._features.detection]
         outage, delay = self._until_not_ready(key)
@@ -102,7 +100,7 @@ class DeadPods:
     def _until_not_ready(self, key: ServiceKey) -> tuple[limits.Outage, Weakness | None]:
         """Return how long the Pods stay ready endpoints, and what delays that."""
         if self._site.services[key].spec.publish_not_ready_addresses:
-            return limits.UNTIL_REPAIR, Weakness(f"{self._name(key)} has publishNotReadyAddresses", "Remove that field.")
+            return limits.UNTIL_REPAIR, Weakness(f"{self._name(key)} has publishNotReadyAddresses", _UNPUBLISH)
         if self._api_loss is not None:
             return limits.UNTIL_REPAIR, self._api_loss
         if self._node in self._site.api_servers:
@@ -191,10 +189,3 @@ class DeadPods:
         """Return a planner's objection, with the Service's name in place of "it"."""
         first_word, _, rest = objection.partition(" ")
         return f"{self._name(key)} {rest}" if first_word == "it" else objection
-
-
-def _may_move(pod: Pod | None) -> bool:
-    """Return whether Kubernetes replaces a dead node's Pod. It does not for a StatefulSet, and a volume may stay attached."""
-    if pod is None or lost_pods.has_claim(pod):
-        return False
-    return any(owner.kind == "ReplicaSet" for owner in pod.metadata.owner_references or ())

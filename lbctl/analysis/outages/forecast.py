@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from config.model import NodeName, ServiceKey
 from config.text import join_limited
-from lbctl.analysis.outages.limits import NO_OUTAGE, Cause, Outage
+from lbctl.analysis.outages.last_pods import LastPods
+from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause, Outage
 from lbctl.analysis.outages.node_loss import NodeLoss
-from lbctl.analysis.outages.routes import route_paths
+from lbctl.analysis.outages.routes import RoutePath, route_paths
 from lbctl.analysis.outages.site import Site
+from lbctl.analysis.outages.switch import metallb_hold_time_s, recommended_features
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
 from lbctl.analysis.planners.bgp_routes import errors
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
@@ -21,7 +23,9 @@ from lbctl.applications import Applications
 from lbctl.facts.model import Facts
 
 NODES_SHOWN: Final = 3
+SWITCH: Final = "Switch to the recommended install of metallb-py; `lbctl migrate plan` lists the steps."
 _BLIND_SPOT: Final = "lbctl cannot see an application's other dependencies, such as a database or storage."
+_ASSUMED: Final = "The recommended install is assumed to work here (docs/how-to/recommended-install.md)."
 
 
 class Kind(StrEnum):
@@ -35,17 +39,22 @@ class Kind(StrEnum):
 
 
 class Subject(NamedTuple):
-    """An object whose clients may see an outage."""
+    """An object whose clients may see an outage, or the workload that a remedy is for."""
 
     namespace: str
     kind: str
-    """A Kind, or that of a route which lbctl does not follow."""
+    """A Kind, that of a workload, or that of a route which lbctl does not follow."""
     name: str
 
     def __str__(self) -> str:
         if self.kind is Kind.DNS:
             return "cluster DNS"
         return f"svc/{self.name}" if self.kind is Kind.SERVICE else f"{self.kind.lower()}/{self.name}"
+
+    @property
+    def with_namespace(self) -> str:
+        """Its name, where that alone may be ambiguous."""
+        return str(self) if self.kind is Kind.DNS else f"{self} ({self.namespace})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +84,8 @@ class Loss:
 
     @property
     def takeover(self) -> str:
-        """Who takes over, as a clause; empty if no node does."""
-        if self.successors is None or not self.successors.nodes:
+        """Who takes over, as a clause; empty if no node does, or if that does not end the outage."""
+        if self.successors is None or not self.successors.nodes or self.outage.seconds is None:
             return ""
         nodes = sorted(self.successors.nodes)
         verb = "takes" if len(nodes) == 1 else "take"
@@ -90,16 +99,41 @@ class Row:
     subject: Subject
     loss: Loss
     nodes: list[str]
+    ties: dict[Cause, None] = field(default_factory=dict)
+    """The causes on any of the nodes that last as long as the worst. Ending only one of them would gain nothing."""
+    switched: Row | None = None
+    """On a cluster that runs MetalLB, the same row with the recommended install."""
+
+    def __post_init__(self) -> None:
+        self._add_ties(self.loss)
 
     def consider(self, loss: Loss) -> None:
-        """Keep the worse loss. Of equal ones, keep the first that has a takeover."""
+        """Keep the worse loss. Of equal ones, keep the first that says most."""
         if loss.outage > self.loss.outage:
-            self.loss = loss
-            self.nodes = [loss.node]
-        elif loss.outage == self.loss.outage:
+            self.nodes = []
+            self.ties = {}
+        if loss.outage >= self.loss.outage:
             self.nodes.append(loss.node)
-            if self.loss.successors is None and loss.successors is not None:
-                self.loss = loss
+            self._add_ties(loss)
+        self.loss = max(self.loss, loss, key=lambda each: (each.weakest_link.rank, each.successors is not None))
+
+    def _add_ties(self, loss: Loss) -> None:
+        self.ties.update(dict.fromkeys(cause for cause in loss.causes if cause.outage == loss.outage))
+
+    @property
+    def gains(self) -> bool:
+        """Whether a switch from MetalLB is known to shorten the outage."""
+        if self.switched is None or UNKNOWN in {self.loss.outage, self.switched.loss.outage}:
+            return False
+        return self.switched.loss.outage < self.loss.outage
+
+    @property
+    def because(self) -> str:
+        """The cause of the outage, and what is unknown. Where a switch from MetalLB gains nothing, it is what would remain."""
+        if self.switched is not None and self.switched.loss.outage == self.loss.outage and self.switched.because:
+            return self.switched.because
+        unknown = (cause.because for cause in self.loss.causes if cause.outage == UNKNOWN)
+        return "; ".join(dict.fromkeys((self.loss.weakest_link.because, *unknown)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +143,7 @@ class Forecast:
     nodes: tuple[str, ...]
     rows: tuple[Row, ...]
     gaps: tuple[str, ...]
+    runs_metallb: bool = False
 
     def worst_nodes(self, row: Row) -> str:
         """Return a row's nodes in few characters."""
@@ -118,20 +153,51 @@ class Forecast:
         return "any" if len(row.nodes) == len(self.nodes) else f"{row.loss.node} +{len(others)}"
 
     @property
+    def by_harm(self) -> list[Row]:
+        """The rows, the longest outage first."""
+        return sorted(self.rows, key=lambda row: (row.loss.outage, (row.switched or row).loss.outage), reverse=True)
+
+    @property
     def remedies(self) -> Mapping[str, Sequence[Subject]]:
-        """The subjects that each change helps, those with the longest outage first."""
-        subjects = defaultdict(list)
-        for row in sorted(self.rows, key=lambda row: row.loss.outage, reverse=True):
-            for remedy in row.loss.remedies:
-                subjects[remedy].append(row.subject)
-        return subjects
+        """The subjects or workloads that each change is for, the longest outage first. With MetalLB, those after a switch."""
+        subjects: dict[str, dict[Subject, None]] = defaultdict(dict)
+        for row in self.by_harm:
+            for cause in (row.switched or row).ties:
+                if cause.remedy:
+                    subjects[cause.remedy][_workload(cause) or row.subject] = None
+        return {remedy: list(helped) for remedy, helped in subjects.items()}
+
+    @property
+    def savings(self) -> str:
+        """What a switch from MetalLB would save, in sentences."""
+        pairs = [(row.loss.outage, row.switched.loss.outage) for row in self.rows if row.switched is not None]
+        known = [pair for pair in pairs if UNKNOWN not in pair]
+        shorter = sum(row.gains for row in self.rows)
+        longer = sum(switched > today for today, switched in known)
+        equal = len(known) - shorter - longer
+        sentences = []
+        if shorter:
+            sentences.append(f"Switching shortens {shorter} of {len(pairs)} outages; `lbctl migrate plan` lists the steps.")
+        if equal:
+            sentences.append(f"For {equal} of {len(pairs)}, switching gains nothing in the worst case.")
+        if longer:
+            sentences.append(f"For {longer} of {len(pairs)}, MetalLB is faster.")
+        return " ".join(sentences)
 
     @property
     def caveat(self) -> str:
         """What no row includes."""
+        sentences = []
+        if any(row.loss.weakest_link.workload for row in self.rows):
+            sentences.append("No load balancer can help a Service whose Pods are all on the dead node.")
         if any(row.subject.kind is Kind.DNS for row in self.rows):
-            return f"An application that looks up names also fails while the cluster DNS does. {_BLIND_SPOT}"
-        return f"No cluster DNS was found. {_BLIND_SPOT}"
+            sentences.append("An application that looks up names also fails while the cluster DNS does.")
+        else:
+            sentences.append("No cluster DNS was found.")
+        sentences.append(_BLIND_SPOT)
+        if self.runs_metallb:
+            sentences.append(_ASSUMED)
+        return " ".join(sentences)
 
 
 def forecast(
@@ -140,10 +206,23 @@ def forecast(
     """Return the forecast for a node, or for the worst; None if too little could be read. `on_node` hears of the progress."""
     if ElectionSimulator.of(facts) is None or not facts.has_all_config:
         return None
-    site = Site(facts, applications.pods or {})
-    takeovers = Takeovers(facts, site.world)
+    pods = applications.pods or {}
+    site = Site(facts, pods, LastPods(facts.nodes or (), applications.volumes, applications.deployments))
     paths = list(route_paths(facts, applications, site.world.services))
+    nodes = site.nodes if node is None else [NodeName(node)]
+    gaps = (*site.features.unverified, *_gaps(facts, applications))
+    hold_time_s = metallb_hold_time_s(facts) if facts.runs_metallb else None
+    rows = _rows(site, Takeovers(facts, site.world, hold_time_s), paths, nodes, on_node)
+    if facts.runs_metallb:
+        site.features = recommended_features(facts, pods.values())
+        for subject, switched in _rows(site, Takeovers(facts, site.world), paths, nodes, on_node).items():
+            rows[subject].switched = switched
+    return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps, facts.runs_metallb)
 
+
+def _rows(
+    site: Site, takeovers: Takeovers, paths: Sequence[RoutePath], nodes: Sequence[NodeName], on_node: Callable[[str], None]
+) -> dict[Subject, Row]:
     def losses(lost: NodeLoss) -> Iterator[tuple[Subject, Loss]]:
         for key in site.world.services:
             yield _subject(Kind.SERVICE, key), _loss(lost, lost.of_service(key), [key])
@@ -155,7 +234,6 @@ def forecast(
         for key in site.dns:
             yield _subject(Kind.DNS, key), _loss(lost, lost.of_cluster_ip(key), [])
 
-    nodes = site.nodes if node is None else [NodeName(node)]
     rows: dict[Subject, Row] = {}
     for number, name in enumerate(nodes, 1):
         on_node(f"node {number} of {len(nodes)}")
@@ -164,8 +242,12 @@ def forecast(
                 rows[subject].consider(loss)
             else:
                 rows[subject] = Row(subject, loss, [name])
-    gaps = (*site.features.unverified, *_gaps(facts, applications))
-    return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps)
+    return rows
+
+
+def _workload(cause: Cause) -> Subject | None:
+    kind, _, key = cause.workload.partition(" ")
+    return _subject(kind, key) if key else None
 
 
 def _subject(kind: str, key: str) -> Subject:
@@ -175,7 +257,7 @@ def _subject(kind: str, key: str) -> Subject:
 
 def _loss(lost: NodeLoss, causes: Iterable[Cause], entries: Iterable[ServiceKey]) -> Loss:
     """Return a Loss. `entries` are the LoadBalancer Services through which the clients come."""
-    longest_first = sorted(dict.fromkeys(causes), key=lambda cause: cause.outage, reverse=True)
+    longest_first = sorted(dict.fromkeys(causes), key=lambda cause: cause.rank, reverse=True)
     successors = (lost.successors[key] for key in entries if key in lost.successors)
     return Loss(lost.node, tuple(longest_first), next(successors, None))
 

@@ -56,6 +56,10 @@ MARKED: Final = up_to(5)
 """Fast failover sets a Pod to not ready, and that reaches its clients."""
 NODE_NOT_READY: Final = up_to(56)
 NODE_NOT_READY_WITH_NEW_LEADER: Final = up_to(74)
+METALLB_SUSPICION_S: Final = 4
+"""For how long MetalLB's memberlist suspects a node, among up to ten. It grows with the logarithm of their number."""
+METALLB_PROBES_S: Final = 6
+"""For the probes before that, and the announcement. The benchmarks measured 5.35 to 6.55 s for all of it, on three nodes."""
 MARGIN_S: Final = 1
 """What the limits add to a timer that detects the loss, such as the BGP hold time."""
 
@@ -79,3 +83,12 @@ class Cause:
     outage: Outage
     because: str = ""
     remedy: str = ""
+    workload: str = ""
+    """The owner of the Pods, as in "Deployment default/wiki", if it has no Pod on another node."""
+    of_controller: bool = False
+    """Whether a route has it from its ingress controller."""
+
+    @property
+    def rank(self) -> tuple[Outage, bool]:
+        """Of equally long causes, a route's own workload says most, because the controller has a row too."""
+        return self.outage, bool(self.workload) and not self.of_controller

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from config.model import NodeName, ServiceKey
@@ -37,7 +38,7 @@ class NodeLoss:
     def of_service(self, key: ServiceKey) -> list[Cause]:
         """Return the causes for the external clients of a LoadBalancer Service."""
         if not self._announcers[key].nodes:
-            return [Cause(limits.UNKNOWN, f"Service {key} is not announced now", "See `lbctl status`.")]
+            return [Cause(limits.UNKNOWN, f"{key} is not announced now", "See `lbctl status`.")]
         if last_pods := self._pods.of_last_pods(key):
             return last_pods
         service = self._site.world.services[key]
@@ -58,7 +59,7 @@ class NodeLoss:
             return [Cause(limits.UNKNOWN, "it has no IP of this installation", remedy)]
         causes = []
         for controller in controllers:
-            causes += self.of_service(controller)
+            causes += [replace(cause, of_controller=True) for cause in self.of_service(controller)]
             for backend in ingress.backends:
                 if backend.kind == "Service":
                     causes += self._of_backend(backend, controller, remedy)
@@ -104,7 +105,7 @@ class NodeLoss:
         name = self._site.services[service.key].metadata.name
         if service.different_pods and sharing.is_shared(service, self._site.world):
             because = f"no other node can announce {name} with the Services that share its IP"
-            return Cause(limits.UNTIL_REPAIR, because, "Run Pods of all Services on the IP on two nodes that may announce it.")
+            return Cause(limits.UNTIL_REPAIR, because, "Give these Services separate IPs.")
         remedy = "Let a second node announce the IP: check maintenance, nodeSelectors, interfaces and BGP sessions."
         return Cause(limits.UNTIL_REPAIR, f"no other node can announce {name}", remedy)
 

@@ -9,7 +9,9 @@ from typing import Final
 from config.model import IPAddress, NodeName, ServiceKey
 from config.values import parse_address
 from lbctl.analysis.outages.features import features_of
+from lbctl.analysis.outages.last_pods import LastPods
 from lbctl.analysis.outages.limits import Weakness
+from lbctl.analysis.outages.switch import metallb_features
 from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
 from lbctl.facts.model import Facts
@@ -28,11 +30,12 @@ _ETCD_MEMBERS_MIN: Final = 3
 class Site:
     """What the forecasts for all nodes share. `caches` and `pod_table` are those of a speaker with the recommended install."""
 
-    def __init__(self, facts: Facts, pods: Mapping[str, Pod]) -> None:
+    def __init__(self, facts: Facts, pods: Mapping[str, Pod], last_pods: LastPods | None = None) -> None:
         speakers = ElectionSimulator(facts)
         self.world = with_bgp(speakers.observe(facts), facts)
         self.caches = speakers.observer
-        self.features = features_of(facts)
+        self.features = metallb_features(facts) if facts.runs_metallb else features_of(facts)
+        self.last_pods = last_pods or LastPods(facts.nodes or (), (), ())
         self.services = {ServiceKey(service.key): service for service in facts.visible_services}
         self.nodes = sorted(self.world.cluster.nodes)
         self.api_servers = {node for node in self.nodes if self.caches.stores.runs_api_server(node)}

@@ -39,10 +39,14 @@ class Announcers:
 
 
 class Takeovers:
-    """The announcers of each Service `now`, and after the loss of a node."""
+    """The announcers of each Service `now`, and after the loss of a node. `default_hold_time_s` replaces our own default."""
 
-    def __init__(self, facts: Facts, world: World) -> None:
+    def __init__(self, facts: Facts, world: World, default_hold_time_s: int | None = None) -> None:
         self._facts = facts
+        self._hold_times_s: dict[str, int] = {}
+        if default_hold_time_s is not None:
+            unset = (peer.name for peer in world.cluster.config.peers if peer.hold_time_s is None)
+            self._hold_times_s = dict.fromkeys(unset, default_hold_time_s)
         self._elections = ElectionSimulator(facts)
         self._routes = BgpSimulator().decide(facts, world)
         self._sessions_down: set[tuple[str, str]] = set()
@@ -112,7 +116,7 @@ class Takeovers:
 
     def _hold_time(self, node: NodeName, peering: Peering) -> limits.Outage:
         """Return the outage until the hold time ends. The router may have negotiated a shorter one, or with 0 none."""
-        hold_time_s = peering.neighbor.hold_time_s
+        hold_time_s = self._hold_times_s.get(peering.peer, peering.neighbor.hold_time_s)
         bgp = self._facts.speaker(node).bgp
         session = None if bgp is None else bgp.peers.get(peering.peer)
         if session is not None and session.hold_time_s is not None:

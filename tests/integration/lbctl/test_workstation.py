@@ -17,6 +17,7 @@ from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
 from lbctl import subjects
 from lbctl.facts import api
+from lbctl.facts.workloads import PERSISTENT_VOLUMES
 from metallb_py.kube.resources import (
     ENDPOINT_SLICES,
     EVENTS,
@@ -24,6 +25,7 @@ from metallb_py.kube.resources import (
     L2_ADVERTISEMENTS,
     NAMESPACES,
     NODES,
+    PODS,
     SECRETS,
     SERVICE_L2_STATUSES,
     SERVICES,
@@ -284,6 +286,36 @@ async def test_what_if_reads_ingresses_and_names_what_it_cannot_know(
         assert "speakers" in gap
     assert await lbctl("what-if", "node/n9", *where) == 2
     assert "node n9 not found" in capsys.readouterr().err
+
+
+async def test_what_if_reads_volumes_beside_metallb_with_permission_only_to_list(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    default = {"namespace": "default"}
+    for node in ("n1", "n2"):
+        await cluster.add(NODES, node)
+        await cluster.client.patch(NODES, node, {"spec": {"taints": None}})
+        container = {"name": "speaker", "image": "quay.io/metallb/speaker:v0.15.2"}
+        container["ports"] = [{"name": "monitoring", "containerPort": 7472}]
+        await cluster.add(PODS, node, {"labels": {"component": "speaker"}}, spec={"nodeName": node, "containers": [container]})
+        await cluster.set_status(PODS, node, phase="Running", conditions=[{"type": "Ready", "status": "True"}])
+    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "wiki-5d9f", "uid": "wiki"}
+    owned = default | {"labels": {"pod-template-hash": "5d9f"}, "ownerReferences": [owner]}
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    await cluster.add(PODS, "wiki", owned, spec={"containers": [{"name": "wiki", "image": "wiki"}], "volumes": volumes})
+    await cluster.endpoint("web", "n2")
+    endpoint = {"addresses": ["198.18.0.1"], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "wiki"}}
+    await cluster.client.patch(ENDPOINT_SLICES, "web-1", {"endpoints": [endpoint]}, namespace="default")
+    spec = {"accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Gi"}, "claimRef": default | {"name": "data"}}
+    await cluster.add(PERSISTENT_VOLUMES, "data", spec=spec | {"nfs": {"server": "192.0.2.9", "path": "/data"}})
+    await cluster.client.patch(PERSISTENT_VOLUMES, "data", {"status": {"phase": "Bound"}}, subresource="status")
+    await allow(cluster, "lister", {"apiGroups": ["*"], "resources": ["*"], "verbs": ["list"]})
+    assert await lbctl("what-if", "--kubeconfig", str(cluster.server.kubeconfig), "--as", "lister") == 0
+    printed = capsys.readouterr()
+    assert re.search(
+        "Found MetalLB.*minutes +minutes .* can move.*deployment/wiki .default.: Do not add", printed.out, re.DOTALL
+    )
+    assert "warning" not in printed.out + printed.err
 
 
 async def test_a_tenant_sees_its_namespace_and_the_rest_is_unknown(

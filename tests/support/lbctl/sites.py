@@ -7,8 +7,8 @@ from itertools import count
 
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.applications import Applications
+from lbctl.facts.workloads import DEPLOYMENTS, PERSISTENT_VOLUMES, PODS, TEMPLATE_HASH
 from lbctl.routes.model import Backend, Ingress, Listed, ListOutcome, PathMatch, Rule
-from metallb_py.kube.resources import PODS
 from speaker.inputs.stores import CONTROL_PLANE_LABEL
 from tests.support.lbctl.clusters import a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, an_object
 from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
@@ -18,7 +18,7 @@ CLAIM = {"volumes": [{"persistentVolumeClaim": {}}]}
 
 
 class SiteBuilder:
-    """Healthy nodes with a layer 2 pool and a BGP pool. A test may change the `peer` and the `statuses`."""
+    """Healthy nodes with a layer 2 pool and a BGP pool. A test may change the `peer`, the `statuses` and each find()."""
 
     def __init__(self, nodes=3, flags=RECOMMENDED, control_plane=()):
         self.nodes = [f"n{number}" for number in range(1, nodes + 1)]
@@ -61,7 +61,11 @@ class SiteBuilder:
         endpoints = []
         for node in self.nodes if on is None else on:
             number = next(self._numbers)
-            owned = {"ownerReferences": [{"apiVersion": "apps/v1", "kind": owner, "name": name, "uid": name}]}
+            owners = [{"apiVersion": "apps/v1", "kind": owner, "name": name, "uid": name}] if owner else []
+            owned = {"ownerReferences": owners}
+            if owner == "ReplicaSet":
+                owners[0]["name"] += "-5d9f"
+                owned["labels"] = {TEMPLATE_HASH: "5d9f"}
             self._pods.append(an_object("Pod", f"{name}-{number}", namespace, metadata=owned, spec=pod or {}))
             reference = {"kind": "Pod", "name": f"{name}-{number}"}
             endpoints.append({"addresses": [str(ip_address("198.18.0.0") + number)], "nodeName": node, "targetRef": reference})
@@ -82,6 +86,27 @@ class SiteBuilder:
         rule = Rule("", "/", PathMatch.PREFIX, (Backend(f"default/{name}", 80),))
         self._ingresses.append(Ingress(key=f"default/{name}", rules=(rule,), addresses=(address,)))
 
+    def volume(self, name, mode="ReadWriteOnce", phase="Bound", **spec):
+        """Add a PersistentVolume, and return the volume of a Pod that claims it."""
+        spec |= {"accessModes": [mode], "claimRef": {"namespace": "default", "name": name}}
+        self._documents.append(an_object("PersistentVolume", name, "", spec=spec, status={"phase": phase}))
+        return {"persistentVolumeClaim": {"claimName": name}}
+
+    def deployment(self, name, **spec):
+        self._documents.append(an_object("Deployment", name, "default", spec=spec))
+
+    def use_metallb(self, image="quay.io/metallb/{}:v0.15.2", **variables):
+        """Replace the daemons by MetalLB's."""
+        self.statuses = {}
+        for pod in self.find("Pod"):
+            (container,) = pod["spec"]["containers"]
+            container["image"] = image.format(container["name"])
+            container["args"] = []
+            container["env"] = [{"name": name, "value": value} for name, value in variables.items()]
+
+    def find(self, kind):
+        return [document for document in self._documents if document["kind"] == kind]
+
     def cluster_dns(self, **options):
         self.service("kube-dns", namespace="kube-system", ports=[{"port": 53, "protocol": "UDP"}], **options)
 
@@ -90,7 +115,10 @@ class SiteBuilder:
 
     def applications(self):
         pods = {pod.key: pod for pod in map(PODS.from_mapping, self._pods)}
-        return Applications(Listed(tuple(self._ingresses), ListOutcome.COMPLETE), pods)
+        volumes = tuple(map(PERSISTENT_VOLUMES.from_mapping, self.find("PersistentVolume")))
+        deployments = tuple(map(DEPLOYMENTS.from_mapping, self.find("Deployment")))
+        ingresses = Listed(tuple(self._ingresses), ListOutcome.COMPLETE)
+        return Applications(ingresses, pods, volumes=volumes, deployments=deployments)
 
     def forecast(self, node=None):
         return forecast(self.facts(), self.applications(), node)
@@ -103,6 +131,8 @@ def small_site():
     site.ingress("shop", address)
     site.ingress("wiki", address, on=["n2"])
     site.ingress("files", address, pod=CLAIM)
+    for name in ("photos", "recipes"):
+        site.ingress(name, address, on=["n3"], pod={"volumes": [site.volume(name, hostPath={"path": f"/srv/{name}"})]})
     site.load_balancer("dns", bgp=True)
     site.cluster_dns()
     return site

@@ -64,7 +64,7 @@ def test_the_limits_are_those_of_the_manual(row, basic, recommended):
         ({"nodes": 2}, {}, "up to 1.5 s", ""),
         ({"control_plane": ["n1"]}, {}, "up to 1.5 s", ""),
         ({}, {"on": ["n2"]}, "minutes", "shop has one Pod"),
-        ({}, {"on": ["n2", "n2"]}, "minutes", "all Pods of shop are on n2"),
+        ({}, {"on": ["n2", "n2"]}, "minutes", "shop has all its Pods on one node"),
         ({}, {"on": ["n2"], "owner": "StatefulSet"}, "until repair", "one Pod"),
         ({"control_plane": ["n2"]}, {"on": ["n2"]}, "until repair", "one Pod"),
         ({}, {"pod": CLAIM}, "up to 56 s", "shop has a volume claim"),
@@ -156,12 +156,16 @@ def test_a_stateful_set_is_told_to_opt_in_only_where_that_helps(control_plane, r
     assert remedy in loss_of("ingress/shop", site).weakest_link.remedy
 
 
-def test_the_manual_shows_the_output_in_80_columns(capsys, monkeypatch):
+@pytest.mark.parametrize(("runs_metallb", "paragraphs"), [(False, 2), (True, 3)])
+def test_the_manual_shows_the_output_in_80_columns(runs_metallb, paragraphs, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    render_forecast(small_site().forecast(), None, "text")
-    table, _, _ = capsys.readouterr().out.partition("\n\n")
-    assert table in (MANUAL / "how-to/predict-outages.md").read_text()
+    site = small_site()
+    if runs_metallb:
+        site.use_metallb()
+    render_forecast(site.forecast(), None, "text")
+    shown = capsys.readouterr().out.split("\n\n")[:paragraphs]
+    assert "\n\n".join(shown) in (MANUAL / "how-to/predict-outages.md").read_text()
 
 
 def test_a_node_without_a_session_is_no_successor():
@@ -227,8 +231,9 @@ def test_json_has_the_successors_and_the_remedy(capsys):
         "worst_nodes": ["n2"],
         "outage": "minutes",
         "outage_s": None,
-        "remedy": "Run Pods on two nodes.",
+        "workload": "Deployment default/wiki",
     }
+    assert rows["wiki"]["remedy"].startswith("Run Pods on two nodes.")
     assert expected.items() <= rows["wiki"].items()
 
 

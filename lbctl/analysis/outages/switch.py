@@ -1,0 +1,88 @@
+"""Describes a cluster that runs MetalLB twice: as it fails over today, and as it would with the recommended install. Pure.
+
+MetalLB's daemons have no /status, so both come from the API server alone.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.features import Features
+from lbctl.analysis.outages.limits import Cause, Weakness
+from lbctl.facts.model import Facts
+from lbctl.migrate.installed import FRR, FRR_K8S, parse_version
+from metallb_py.kube.objects import Pod
+
+WAITS: Final = Weakness("MetalLB waits for Kubernetes to notice the dead node")
+_FRR_HOLD_TIME_S: Final = 180
+_FRR_HOLD_TIME_SINCE: Final = (0, 14, 9)
+_MAJORITY_MIN: Final = 3
+_BYPASSING_AGENTS: Final = {"cilium": "Cilium", "antrea-agent": "Antrea"}
+"""The DaemonSets of the CNIs that take the Pods' packets past a speaker's rules."""
+
+
+def metallb_features(facts: Facts) -> Features:
+    """Return MetalLB's features. Only its layer 2 elections wait for memberlist; a router detects a dead node by itself."""
+    return Features(
+        detection=Cause(limits.NO_OUTAGE),
+        slow_election=_metallb_election(facts),
+        no_avoidance=WAITS,
+        no_pod_redirects=WAITS,
+        no_cluster_ip_redirects=WAITS,
+        no_marks=WAITS,
+        narrow_scope=None,
+        steers=False,
+        unverified=(),
+    )
+
+
+def _metallb_election(facts: Facts) -> Cause:
+    speakers = facts.daemons_of("speaker")
+    if not all(speaker.has_memberlist for speaker in speakers):
+        return Cause(limits.UNKNOWN, "MetalLB runs without memberlist")
+    if any(speaker.is_on("ml-wan-config") for speaker in speakers):
+        return Cause(limits.UNKNOWN, "MetalLB runs memberlist with the timings for a WAN")
+    growth = max(1, math.log10(len(speakers)))
+    limit_s = limits.METALLB_PROBES_S + math.ceil(limits.METALLB_SUSPICION_S * growth)
+    return Cause(limits.up_to(limit_s), "MetalLB's memberlist must notice the dead node")
+
+
+def metallb_hold_time_s(facts: Facts) -> int | None:
+    """Return the hold time that MetalLB offers a BGPPeer without one; None if it is the same as ours."""
+    for speaker in facts.daemons_of("speaker"):
+        without_digest, _, _ = speaker.image.partition("@")
+        version = parse_version(without_digest.rpartition(":")[2])
+        is_older = version is not None and version < _FRR_HOLD_TIME_SINCE
+        if speaker.bgp_mode in {FRR, FRR_K8S} and not is_older:
+            return _FRR_HOLD_TIME_S
+    return None
+
+
+def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
+    """Return the features that the recommended install would have, as far as the nodes and their DaemonSets tell."""
+    owners = (owner for pod in pods for owner in pod.metadata.owner_references or ())
+    daemon_sets = {owner.name for owner in owners if owner.kind == "DaemonSet"}
+    no_majority = None
+    if len(facts.daemons_of("speaker")) < _MAJORITY_MIN:
+        no_majority = Weakness("fast failover needs three nodes", "Run speakers on at least three nodes.")
+    no_steering = None
+    if "cilium" in daemon_sets and "kube-proxy" not in daemon_sets:
+        no_steering = Weakness("traffic steering needs kube-proxy, which Cilium seems to replace")
+    bypassed = None
+    for agent, cni in _BYPASSING_AGENTS.items():
+        if agent in daemon_sets:
+            bypassed = Weakness(f"{cni} bypasses the redirects")
+    return Features(
+        detection=Cause(limits.FAST_DETECTION) if no_steering is None else no_steering.costs(limits.PATIENT_DETECTION),
+        slow_election=None,
+        no_avoidance=no_steering,
+        no_pod_redirects=no_steering or bypassed,
+        no_cluster_ip_redirects=no_steering or bypassed or no_majority,
+        no_marks=no_majority,
+        narrow_scope=None,
+        steers=no_steering is None,
+        unverified=(),
+    )
