@@ -69,4 +69,4 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
     if survey.routes:
         route = survey.routes[0]
         subject = [survey.url] if survey.url else [f"{route.kind.lower()}/{route.name}", "-n", route.namespace]
-        print(format_message(f"To test a request: run {pasteable('lbctl probe {}', subject)} on a client."))
+        print(format_message(f"To test a request: run {pasteable('lbctl probe {}', subject)} on a client.", longest=LINE_MAX))

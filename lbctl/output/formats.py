@@ -57,10 +57,15 @@ def wrap(line: str, columns: int, indent: str = "  ") -> str:
     """Wrap a printable line, but not inside an IP. A `command` stays on one line, so that it can be pasted."""
     if len(line) <= columns:
         return line
-    joined = re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), line)  # textwrap does not break at a NUL.
+    joined = _with_unbreakable_commands(line)
     words = [word if "`" in word else _in_pieces(word, columns - len(indent)) for word in joined.split(" ")]
     wrapped = textwrap.fill(" ".join(words), columns, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False)
     return wrapped.replace("\0", " ")
+
+
+def _with_unbreakable_commands(text: str) -> str:
+    """Replace the spaces between backticks with NULs, at which textwrap does not break."""
+    return re.sub(r"`[^`]*`", lambda command: command[0].replace(" ", "\0"), text)
 
 
 def _in_pieces(word: str, width: int) -> str:
@@ -139,10 +144,15 @@ def _row_lines(row: Sequence[str], widths: Sequence[int]) -> list[str]:
 
 
 def _wrapped(cell: str, width: int) -> list[str]:
-    """Return a cell's lines. A range or a list of IPs that is too long for one is broken between the IPs."""
-    words = [word if len(word) <= width else _BETWEEN_IPS.sub(" ", word) for word in cell.split(" ")]
-    pieces = [_in_pieces(word, width) for word in " ".join(words).split(" ")]
-    return textwrap.wrap(" ".join(pieces), width, break_on_hyphens=False) or [""]
+    """Return a cell's lines. A range or a list of IPs that is too long for one is broken between the IPs; a command never is."""
+    pieces = []
+    for word in _with_unbreakable_commands(cell).split(" "):
+        if len(word) <= width or "\0" in word:
+            pieces.append(word)
+        else:
+            pieces += [_in_pieces(part, width) for part in _BETWEEN_IPS.sub(" ", word).split(" ")]
+    lines = textwrap.wrap(" ".join(pieces), width, break_on_hyphens=False, break_long_words=False)
+    return [line.replace("\0", " ") for line in lines] or [""]
 
 
 def _line(cells: Sequence[str], widths: Sequence[int]) -> str:

@@ -23,7 +23,7 @@ CONNECT_TIMEOUT_S: Final = 15
 LBCTL: Final = Path(shell.PYTHON).with_name("lbctl")
 USERS_PATH: Final = os.environ.get("PATH")
 """Before downloads are added to it."""
-QUALIFIED_PROGRAM: Final = re.compile(r"\b(kubectl|helm|lbctl)(?= '?--(kube-)?context=)")
+QUALIFIED_PROGRAM: Final = re.compile(r"\b(kubectl|helm|lbctl)(?= \$?'?--(kube-)?context=)")
 
 Document = dict[str, Any]
 

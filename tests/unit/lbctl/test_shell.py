@@ -67,6 +67,13 @@ def test_make_gets_a_variable_unchanged(tmp_path):
     assert subprocess.check_output(["bash", "-c", command], cwd=tmp_path, text=True, timeout=60) == name
 
 
+def test_a_table_keeps_a_command_on_one_line(monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "80")
+    command = pasteable("kubectl delete pod {} -n {}", "a-long-name" * 5, "shop")
+    assert command in formats.format_table(["NAME", "REASON"], [["n" * 30, f"It is stuck, so run {command} now"]])
+
+
 def test_a_stray_backtick_in_a_name_does_not_hide_the_command():
     with advice.for_cluster({"--context": "staging"}):
         assert advice.qualified("the path /a`b: run `lbctl status`").endswith("`lbctl --context=staging status`")
