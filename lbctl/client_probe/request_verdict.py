@@ -9,6 +9,7 @@ from typing import Final
 
 from lbctl.analysis.explain.hops import State
 from lbctl.analysis.findings import Finding, by_severity
+from lbctl.analysis.requests import allow_lists
 from lbctl.analysis.requests.example import WILDCARD_LABEL
 from lbctl.analysis.requests.path import RequestPath, Stage
 from lbctl.analysis.requests.results import some
@@ -73,6 +74,8 @@ def judge(
         causes += network.findings
         causes += [replace(warning, advisory=True) for warning in network.warnings]
     causes += _known_causes(exchange, survey, path)
+    if exchange.status == 403:
+        causes += allow_lists.behind_cluster_policy(survey, path.controllers)
     unexplained = None
     if all(cause.advisory for cause in causes):
         unexplained = _unexplained(url, exchange, survey, path)

@@ -316,3 +316,5 @@ class Survey:
     """Why the controller may choose another rule for the URL."""
     miss: Miss | None = None
     """Why the route does not take the URL, if none does and it only comes closest."""
+    allow_lists: frozenset[str] = frozenset()
+    """The keys of the Middlewares that admit clients by the source IP of their connections."""

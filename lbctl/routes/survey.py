@@ -86,10 +86,18 @@ async def with_references(client: KubeClient, survey: Survey, namespace: str) ->
     policies, grants, *middlewares = await asyncio.gather(
         *(read.listed(client, kind, lambda raw: raw, namespace) for kind in (NETWORK_POLICIES, REFERENCE_GRANTS, *MIDDLEWARES))
     )
-    survey = replace(survey, secrets=secrets, policies=policies, grants=grants)
+    allow_lists = frozenset(raw.key for listing in middlewares for raw in listing if _is_allow_list(raw))
+    survey = replace(survey, secrets=secrets, policies=policies, grants=grants, allow_lists=allow_lists)
     if not all(listing.complete for listing in middlewares):
         return survey
     return replace(survey, middlewares=frozenset(raw.key for listing in middlewares for raw in listing))
+
+
+def _is_allow_list(middleware: RawObject) -> bool:
+    """With an ipStrategy, it reads the IP from X-Forwarded-For."""
+    spec = middleware.document.get("spec") or {}
+    allow_list = spec.get("ipAllowList") or spec.get("ipWhiteList")
+    return bool(allow_list) and "ipStrategy" not in allow_list
 
 
 async def _secret_exists(client: KubeClient, key: str) -> bool | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Final
 
@@ -115,6 +115,13 @@ def _middlewares(ingress: Ingress, survey: Survey) -> Iterator[Finding]:
         if not provider or (provider == "kubernetescrd" and _words(name) not in existing):
             advice = f"Create the Middleware, and write it as NAMESPACE-NAME@kubernetescrd in {_ROUTER}.middlewares."
             yield Finding("LB206", f"Traefik has no middleware {reference}", advice)
+
+
+def named_middlewares(ingress: Ingress, keys: Iterable[str]) -> list[str]:
+    """Return those of these Middlewares that an Ingress names."""
+    references = _values(ingress.annotations.get(f"{_ROUTER}.middlewares", ""))
+    named = {_words(reference.removesuffix("@kubernetescrd")) for reference in references}
+    return sorted(key for key in keys if _words(key) in named)
 
 
 def _words(name: str) -> str:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.facts.model import Facts
 from lbctl.routes import matching
-from lbctl.routes.controllers import Controller, ports_to
+from lbctl.routes.controllers import Controller, pod_ports_behind, ports_to
 from lbctl.routes.model import Gateway, HTTPRoute, Listener, Parent, Routing, Survey
 from metallb_py.kube.objects import Condition
 
@@ -85,7 +86,7 @@ def status(gateway: Gateway, controller: Controller, survey: Survey, facts: Fact
 def _listener(listener: Listener, controller: Controller, facts: Facts) -> Hop:
     name = f"listener {listener.name}"
     if rejection := _rejection(name, listener.conditions):
-        return rejection
+        return replace(rejection, hint=_usable_port(listener, controller, facts))
     text = f"{listener.protocol} on port {listener.port}, for {listener.host or 'any host'}"
     if not _is_accepted(listener.conditions):
         return Hop(name, State.NOT_TESTED, f"{text}; its controller has not reported on it")
@@ -93,6 +94,15 @@ def _listener(listener: Listener, controller: Controller, facts: Facts) -> Hop:
     if controller.addresses and controller.pods and facts.slices is not None and not has_port:
         return failed(name, "LB211", f"no port of Service {controller} leads to port {listener.port}")
     return Hop(name, State.OK, text)
+
+
+def _usable_port(listener: Listener, controller: Controller, facts: Facts) -> str:
+    """Return the port that a listener should have, if it is rejected for having that of the controller's Service."""
+    behind = pod_ports_behind(listener.port, controller.services, facts)
+    is_unavailable = any(condition.reason == "PortUnavailable" for condition in listener.conditions)
+    if not is_unavailable or not behind or listener.port in behind:
+        return ""
+    return f"Give listener {listener.name} port {min(behind)}, to which port {listener.port} of Service {controller} leads."
 
 
 def routes(gateway: Gateway, survey: Survey) -> Iterator[Hop]:

@@ -259,6 +259,12 @@ def test_a_plain_backend_fails_only_if_the_controller_is_known_to_use_tls(change
     assert [finding.code for finding in path.findings] == (["LB217"] if fails else [])
 
 
+def test_a_listener_on_the_services_port_is_told_the_pods_port():
+    rejected = gateway(conditions=[UNRESOLVED | {"reason": "PortUnavailable"}], port=80)
+    path = follow(*site("HTTPRoute", rejected))
+    assert any(hop.hint.startswith("Give listener web port 8080") for hop in path.hops)
+
+
 def test_a_foreign_ip_that_the_controller_is_told_to_publish_is_no_failure():
     path = follow(*site("Ingress", ingress(address="203.0.113.1"), traefik(f"{PROVIDER}.ingressendpoint.ip=203.0.113.1")))
     assert (path.status, path.findings) == ("UNKNOWN", [])

@@ -4,6 +4,7 @@ import asyncio
 import json
 import ssl
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -166,3 +167,20 @@ def test_an_answer_does_not_prove_that_the_controller_sent_it():
     survey, facts = site(f"http://{HOST}")
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=404), survey, follow(survey, facts), made_up=False)
     assert [finding.text for finding in verdict.findings] == ["the controller's IP accepts connections, but the request fails"]
+
+
+@pytest.mark.parametrize(
+    ("middleware", "traffic_policy", "status", "is_named"),
+    [
+        ("office", "Cluster", 403, True),
+        ("office", "Local", 403, False),
+        ("office", "Cluster", 200, False),
+        ("", "Cluster", 403, False),
+    ],
+)
+def test_an_allow_list_behind_cluster_is_named_after_a_403(middleware, traffic_policy, status, is_named):
+    annotations = {"traefik.ingress.kubernetes.io/router.middlewares": middleware and f"default-{middleware}@kubernetescrd"}
+    survey, facts = site(f"http://{HOST}", ingress(annotations=annotations), front(externalTrafficPolicy=traffic_policy))
+    survey = replace(survey, middlewares=frozenset({"default/office"}), allow_lists=frozenset({"default/office"}))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=False)
+    assert any(warning.code == "LB078" for warning in verdict.warnings) == is_named
