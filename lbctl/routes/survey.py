@@ -96,7 +96,7 @@ async def with_references(client: KubeClient, survey: Survey, namespace: str) ->
 def _is_allow_list(middleware: RawObject) -> bool:
     """With an ipStrategy, it reads the IP from X-Forwarded-For."""
     spec = middleware.document.get("spec") or {}
-    allow_list = spec.get("ipAllowList") or spec.get("ipWhiteList")
+    allow_list = spec.get("ipAllowList") or spec.get("ipWhiteList") or {}
     return bool(allow_list) and "ipStrategy" not in allow_list
 
 

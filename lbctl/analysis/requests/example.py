@@ -24,6 +24,9 @@ def url_for(entry: Entry, rule: Rule, survey: Survey, facts: Facts) -> Url | Non
     host = rule.host
     if isinstance(entry, Ingress):
         scheme, port = _of_ingress(entry, host, controller.services)
+        served = _served(entry, controller, facts)
+        if served and scheme == "http" and (scheme, port) not in served:  # With a certificate, clients use HTTPS anyway.
+            scheme, port = max(served, key=_preference)
     elif isinstance(entry, IngressRoute):
         scheme, port = _of_ingress_route(entry, controller, facts)
     else:
@@ -41,14 +44,18 @@ def url_for(entry: Entry, rule: Rule, survey: Survey, facts: Facts) -> Url | Non
 
 
 def _of_ingress_route(route: IngressRoute, controller: Controller, facts: Facts) -> tuple[str, int]:
-    settings = Settings(controller.pods)
-    served = [(settings.scheme_of(route, name), port) for _, port, name in entrances(route, controller, facts)]
     scheme = "https" if route.has_tls or route.entry_points == ("websecure",) else "http"
+    return max(_served(route, controller, facts), key=_preference, default=(scheme, DEFAULT_PORTS[scheme]))
 
-    def preference(choice: tuple[str, int]) -> tuple[bool, bool]:
-        return choice in DEFAULT_PORTS.items(), choice[0] == "https"
 
-    return max(served, key=preference, default=(scheme, DEFAULT_PORTS[scheme]))
+def _served(route: Ingress | IngressRoute, controller: Controller, facts: Facts) -> list[tuple[str, int]]:
+    """Return the schemes and ports with which Traefik is known to serve a route."""
+    settings = Settings(controller.pods)
+    return [(settings.scheme_of(route, name), port) for _, port, name in entrances(route, controller, facts)]
+
+
+def _preference(choice: tuple[str, int]) -> tuple[bool, bool]:
+    return choice in DEFAULT_PORTS.items(), choice[0] == "https"
 
 
 def _of_ingress(ingress: Ingress, host: str, services: Sequence[Service]) -> tuple[str, int]:

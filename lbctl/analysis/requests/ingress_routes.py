@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from lbctl.analysis.explain.hops import Hop, State
+from lbctl.analysis.requests import entry_points
 from lbctl.analysis.requests.addresses import ADDRESS
 from lbctl.analysis.requests.results import failed, some, undecided, unread
 from lbctl.facts.model import Facts
-from lbctl.routes.controllers import Controller, entrances
-from lbctl.routes.model import IngressRoute, Miss, Survey
+from lbctl.routes.controllers import Controller
+from lbctl.routes.model import IngressRoute, Survey
 from lbctl.routes.traefik import Settings
 
 CONTROLLER: Final = "controller"
-ENTRY_POINT: Final = "entry point"
 
 
 def hops(route: IngressRoute, controller: Controller, survey: Survey, facts: Facts) -> Iterator[Hop]:
@@ -25,32 +25,12 @@ def hops(route: IngressRoute, controller: Controller, survey: Survey, facts: Fac
     elif not settings.known:
         yield Hop(CONTROLLER, State.NOT_TESTED, "Traefik's settings are unknown, and with them its entry points")
     elif controller.addresses and settings.ports:
-        yield _entry_point(route, controller, survey, facts)
+        yield entry_points.hop(route, controller, survey, facts)
     yield _address(controller, facts)
     missing = [key for key in route.middlewares if survey.middlewares is not None and key not in survey.middlewares]
     if missing:
         advice = "Create it, or correct its name and namespace. Traefik drops the rules that name it."
         yield failed("middleware", "LB206", f"Middleware {some(missing)} does not exist", advice)
-
-
-def _entry_point(route: IngressRoute, controller: Controller, survey: Survey, facts: Facts) -> Hop:
-    settings = Settings(controller.pods)
-    served = [(settings.scheme_of(route, name), port, name) for _, port, name in entrances(route, controller, facts)]
-    if not served:
-        text = f"no port of Service {controller} is known to lead to {some(settings.entry_points_of(route))}"
-        return Hop(ENTRY_POINT, State.NOT_TESTED, text, hint="If it is meant for external clients, correct spec.entryPoints.")
-    text = some(f"{name}, for {scheme.upper()} on port {port}" for scheme, port, name in served)
-    if survey.url is None or survey.miss is not Miss.LISTENER:
-        return Hop(ENTRY_POINT, State.OK, text)
-    # A proxy before the controller may change the scheme and the port.
-    result = failed if set(survey.resolved) <= set(controller.addresses) else undecided
-    advice = "Correct the URL, or spec.entryPoints and spec.tls. With spec.tls, a route takes only HTTPS."
-    return result(
-        ENTRY_POINT,
-        "LB206",
-        f"it is not served for {survey.url.scheme.upper()} on port {survey.url.port}, only at {text}",
-        advice,
-    )
 
 
 def _address(controller: Controller, facts: Facts) -> Hop:

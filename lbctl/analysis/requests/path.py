@@ -14,7 +14,7 @@ from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import predict
-from lbctl.analysis.requests import addresses, backends, gateways, ingress_routes, ingresses, rules
+from lbctl.analysis.requests import addresses, backends, entry_points, gateways, ingress_routes, ingresses, rules
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import (
     WEB_PORTS,
@@ -27,7 +27,7 @@ from lbctl.routes.controllers import (
     tcp_ports,
 )
 from lbctl.routes.matching import entries_of
-from lbctl.routes.model import Gateway, HTTPRoute, Ingress, IngressRoute, Named, Route, Survey
+from lbctl.routes.model import Gateway, HTTPRoute, Ingress, IngressRoute, Miss, Named, Route, Survey
 from metallb_py.kube.objects import Service
 
 
@@ -176,6 +176,8 @@ class _Walk:
         if isinstance(route, Ingress):
             hops.append(ingresses.ingress_class(route, controllers[0], survey.routing))
             hops += ingresses.settings(route, controllers[0], survey)
+            if survey.miss is Miss.LISTENER and not any(hop.state is State.FAIL for hop in hops):
+                hops.append(entry_points.hop(route, controllers[0], survey, self._facts))
             hops.append(self._address(route, hops))
             hops += ingresses.certificates(route, survey)
         elif isinstance(route, IngressRoute):

@@ -265,6 +265,27 @@ def test_a_listener_on_the_services_port_is_told_the_pods_port():
     assert any(hop.hint.startswith("Give listener web port 8080") for hop in path.hops)
 
 
+def only_at(entry_point):
+    """Return a Traefik with an entry point for each scheme, and an Ingress that names one."""
+    outer = [{"name": "web", "port": 80}, {"name": "secure", "port": 443}]
+    inner = [{"name": "web", "port": 8080}, {"name": "secure", "port": 8443}]
+    return (
+        traefik("--entryPoints.secure.address=:8443", "--entryPoints.secure.http.tls=true"),
+        front(ports=outer),
+        endpoints("traefik") | {"ports": inner},
+        ingress(annotations={f"{ROUTER}.entrypoints": entry_point}),
+    )
+
+
+@pytest.mark.parametrize(("entry_point", "served", "missed"), [("secure", "https", "http"), ("web", "http", "https")])
+def test_an_ingress_is_served_only_with_the_scheme_of_its_entry_point(entry_point, served, missed):
+    (finding,) = follow(*site(f"{missed}://{HOST}/", *only_at(entry_point))).findings
+    assert f"only at {entry_point}, for {served.upper()}" in finding.text
+    assert follow(*site(f"{served}://{HOST}/", *only_at(entry_point))).findings == []
+    survey, facts = site("Ingress", *only_at(entry_point))
+    assert url_for(survey.entries[0], survey.routes[0].rules[0], survey, facts).scheme == served
+
+
 def test_a_foreign_ip_that_the_controller_is_told_to_publish_is_no_failure():
     path = follow(*site("Ingress", ingress(address="203.0.113.1"), traefik(f"{PROVIDER}.ingressendpoint.ip=203.0.113.1")))
     assert (path.status, path.findings) == ("UNKNOWN", [])
