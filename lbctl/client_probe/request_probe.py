@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from lbctl.analysis.findings import Finding, by_severity
-from lbctl.analysis.requests import example
+from lbctl.analysis.requests import example, rules
 from lbctl.analysis.requests.path import RequestPath, follow
 from lbctl.client_probe import request, request_verdict
 from lbctl.client_probe.request import Exchange, Phase
@@ -39,6 +39,8 @@ class Report:
             yield "name", f"resolves to {resolved}" if resolved else "does not resolve on this machine"
         for route in self.survey.routes:
             yield "rule", f"{route.rules[0]} of {route}"
+        for hop in rules.choice(self.survey):
+            yield "caveat", hop.text
         if exchange is None:
             return
         result = exchange.error if exchange.phase is Phase.CONNECT else "accepted"
@@ -119,7 +121,7 @@ def _with_url(survey: Survey, facts: Facts) -> Survey:
 
     def interest(rule: Rule) -> tuple[bool, int]:
         sections = follow(with_only(rule), facts).sections
-        return not rule.needs, sum(section.fails for section in sections)
+        return not (rule.needs or rule.unknown), sum(section.fails for section in sections)
 
     rule = max(route.rules, key=interest)
     url = example.url_for(survey.entries[0], rule, with_only(rule), facts)

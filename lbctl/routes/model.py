@@ -76,6 +76,8 @@ class Rule:
     """Traefik's priority of an IngressRoute's rule. In an HTTPRoute it counts down to 1 for the last rule."""
     specificity: int = 0
     """In an HTTPRoute, 1000 for a match on the method, 100 for each header, and 10 for each query parameter."""
+    middlewares: tuple[str, ...] = ()
+    """The keys of the Middlewares that an IngressRoute's rule names."""
 
     def __str__(self) -> str:
         return "any other request" if self.match is PathMatch.DEFAULT else f"{self.host or '*'}{self.path}"
@@ -148,13 +150,12 @@ class Ingress(Route):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IngressRoute(Route):
-    """Traefik's IngressRoute. `middlewares` are the keys of the Middlewares that its rules name."""
+    """Traefik's IngressRoute."""
 
     class_name: str = ""
     entry_points: tuple[str, ...] = ()
     has_tls: bool = False
     certificates: tuple[Certificate, ...] = ()
-    middlewares: tuple[str, ...] = ()
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -134,7 +134,6 @@ def ingress_route(raw: RawObject) -> IngressRoute:
     namespace = raw.metadata.namespace
     annotations = raw.metadata.annotations or {}
     routes = objects_at(raw.document, "spec.routes")
-    references = [reference for route in routes for reference in objects_at(route, "middlewares")]
     secret = at(raw.document, "spec.tls.secretName", "")
     return IngressRoute(
         key=raw.key,
@@ -143,7 +142,6 @@ def ingress_route(raw: RawObject) -> IngressRoute:
         entry_points=tuple(at(raw.document, "spec.entryPoints", list[str]())),
         has_tls=at(raw.document, "spec", dict[str, Any]()).get("tls") is not None,
         certificates=(Certificate((), f"{namespace}/{secret}"),) if secret else (),
-        middlewares=tuple(_key(reference, namespace) for reference in references if "@" not in at(reference, "name", "")),
     )
 
 
@@ -155,11 +153,15 @@ def _traefik_rules(route: Tree, raw: RawObject) -> Iterator[Rule]:
             backends.append(Backend(_key(service, raw.metadata.namespace), port, at(service, "kind", "Service")))
     # In multi-layer routing, a route without Services passes requests on to those that name it as their parent.
     is_layered = not backends or bool(objects_at(raw.document, "spec.parentRefs"))
+    own_middlewares = [entry for entry in objects_at(route, "middlewares") if "@" not in at(entry, "name", "")]
+    middlewares = tuple(_key(entry, raw.metadata.namespace) for entry in own_middlewares)
     match = at(route, "match", "")
     priority = at(route, "priority", 0) or len(match.encode())
     for rule in traefik_rules.alternatives(match):
         unknown = (*rule.unknown, "parentRefs") if is_layered else rule.unknown
-        yield replace(rule, backends=tuple(backends), has_filters=is_layered, unknown=unknown, priority=priority)
+        yield replace(
+            rule, backends=tuple(backends), has_filters=is_layered, unknown=unknown, priority=priority, middlewares=middlewares
+        )
 
 
 def other_route(kind: str, raw: RawObject) -> OtherRoute | None:

@@ -92,6 +92,14 @@ def choose(url: Url, resolved: Collection[str], routing: Routing, facts: Facts) 
     chosen = max(own, key=_priorities if controller.product == "traefik" else _spec_order)
     doubts = [f"{other} may take it instead" for other in taking if _competes(other, chosen)]
     doubts += _doubts(url, chosen, routing)
+    if resolved and chosen.at_address is Fit.MAYBE:
+        closer = [other for other in candidates if _narrowness(other.rule.host) > _narrowness(chosen.rule.host)]
+        # A redirect is what the other listener is for.
+        doubts += [
+            f"{other} takes it if a proxy changes the scheme or port"
+            for other in closer
+            if chosen.rule.backends and not other.at_listener
+        ]
     return Choice(replace(chosen.route, rules=(chosen.rule,)), tuple(dict.fromkeys(doubts)))
 
 
@@ -133,7 +141,7 @@ def _precedence(candidate: _Candidate) -> _Precedence:
         *_narrowness(candidate.listener_host),
         *_narrowness(candidate.rule.host),
         exact_path=rule.match is PathMatch.EXACT,
-        path_length=0 if rule.match is PathMatch.DEFAULT else len(matching.literal_path(rule)),
+        path_length=0 if rule.match is PathMatch.DEFAULT else len(matching.literal_path(rule).removesuffix("/")) + 1,
         specificity=rule.specificity,
         is_published=candidate.is_published,
     )
@@ -159,6 +167,8 @@ def _competes(other: _Candidate, chosen: _Candidate) -> bool:
         return True
     if chosen.controller.product == "traefik":
         return _priorities(other)[1] >= _priorities(chosen)[0]
+    if other.at_path is Fit.MAYBE and other.rule.host == chosen.rule.host:
+        return True  # The specifications leave the precedence of patterns to the controller.
     order = _spec_order if str(other.route) == str(chosen.route) else _precedence
     return order(other) >= order(chosen)
 
@@ -170,6 +180,10 @@ def _doubts(url: Url, chosen: _Candidate, routing: Routing) -> Iterator[str]:
         yield f"it may not be served for {url.scheme.upper()} on port {url.port}"
     if chosen.conditions is Fit.MAYBE and chosen.rule.needs:
         yield f"lbctl does not compare the {' and the '.join(chosen.rule.needs)}"
+    if chosen.controller.product != "traefik" and chosen.rule.host != url.host and chosen.rule.match is not PathMatch.DEFAULT:
+        for route, rule in matching.rules_for_host(url.host, routing):
+            if rule.host == url.host and route.kind == chosen.route.kind and not matching.path_fit(route, rule, url.path):
+                yield f"{route} names this host, so the controller may try no rule for other hosts"
     if any(part in url.path for part in ("//", "/./", "/..", "%")):
         yield "the controller may normalize the path first"
     if not routing.ingresses.complete or routing.unlisted:

@@ -27,7 +27,8 @@ def hops(route: IngressRoute, controller: Controller, survey: Survey, facts: Fac
     elif controller.addresses and settings.ports:
         yield entry_points.hop(route, controller, survey, facts)
     yield _address(controller, facts)
-    missing = [key for key in route.middlewares if survey.middlewares is not None and key not in survey.middlewares]
+    named = [key for rule in route.rules for key in rule.middlewares]
+    missing = [key for key in named if survey.middlewares is not None and key not in survey.middlewares]
     if missing:
         advice = "Create it, or correct its name and namespace. Traefik drops the rules that name it."
         yield failed("middleware", "LB206", f"Middleware {some(missing)} does not exist", advice)

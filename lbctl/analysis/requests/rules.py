@@ -19,6 +19,7 @@ from lbctl.routes.url import Url, ip_of
 
 RULE: Final = "rule"
 CHOICE: Final = "choice of rule"
+_DOUBTS_SHOWN: Final = 3
 _SPLITTING_ANNOTATIONS: Final = ("/canary", "/router.entrypoints", "/router.priority")
 """With these, two Ingresses have the same host and path on purpose."""
 
@@ -34,11 +35,13 @@ def rules(route: Route, controllers: Sequence[Controller], routing: Routing) -> 
 
 
 def choice(survey: Survey) -> Iterator[Hop]:
-    """Yield a hop unless the URL is known to get the survey's rule."""
+    """Yield a hop unless it is known which requests the survey's rules take."""
+    unknown = [condition for route in survey.routes for rule in route.rules for condition in rule.unknown]
+    doubts = [f"lbctl does not evaluate {some(unknown)}", *survey.doubts] if unknown else survey.doubts
     if survey.miss is not None:
         yield Hop(CHOICE, State.NOT_TESTED, f"this rule only comes closest: {survey.miss.value}")
-    elif survey.doubts:
-        yield Hop(CHOICE, State.NOT_TESTED, some(survey.doubts))
+    elif doubts:
+        yield Hop(CHOICE, State.NOT_TESTED, "; ".join(doubts[:_DOUBTS_SHOWN]))
 
 
 def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: Routing) -> Hop:
@@ -57,8 +60,6 @@ def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: 
         advice = "Only one of them gets the requests. Remove the other rule."
         return doubtful(RULE, "LB203", f"{rival} sends {rule} to another backend", advice)
     hop = Hop(RULE, State.OK, f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule} to {some(rule.backends)}")
-    if rule.unknown:
-        return replace(hop, state=State.NOT_TESTED, text=f"{hop.text}, but lbctl does not evaluate {some(rule.unknown)}")
     if rule.needs:
         return replace(hop, text=f"{hop.text} (only with its {some(rule.needs)})")
     return hop

@@ -25,8 +25,8 @@ from tests.support.builders import NAMESPACE
 
 SEEDS = os.environ.get("METALLB_ROUTES_SEEDS", "1").split()
 REQUESTS = int(os.environ.get("METALLB_ROUTES_REQUESTS", "50"))
-ROUTES_PER_KIND = 8
-HOSTS = ("shop.example.com", "wiki.example.com", "a.b.example.com", "example.org")
+ROUTES_PER_KIND = 10
+HOSTS = ("shop.example.com", "wiki.example.com", "a.b.example.com", "example.org", "app.example.org", "app.example.net")
 PATHS = ("/", "/", "/api", "/api/", "/api/v1", "/static")
 REQUESTED_PATHS = (*PATHS, "/api-docs", "/api/v1/users", "/api/v10", "/statics", "/API")
 ROUTER = "traefik.ingress.kubernetes.io/router"
@@ -49,9 +49,10 @@ class Routes:
 
     async def generate(self) -> None:
         await self._gateway()
-        for _ in range(ROUTES_PER_KIND):
+        for number in range(ROUTES_PER_KIND):
             await self._random_ingress()
-            await self._random_http_route()
+            if number % 2:  # Most HTTPRoutes outrank the other kinds, so they must leave them some requests.
+                await self._random_http_route()
             await self._random_ingress_route()
         # Each of Traefik's providers loads all its routes at once. No other route can take the request of one of these.
         self._prefix = "ready"

@@ -18,6 +18,7 @@ from lab.waiting import until
 from lbctl import subjects
 from lbctl.facts import api
 from lbctl.facts.workloads import PERSISTENT_VOLUMES
+from lbctl.routes.read import OTHER_ROUTES
 from metallb_py.kube.resources import (
     ENDPOINT_SLICES,
     EVENTS,
@@ -32,7 +33,8 @@ from metallb_py.kube.resources import (
 )
 from tests.integration.controller.gateways import DEFINITION, LISTENER
 from tests.integration.lbctl.commands import lbctl
-from tests.integration.permissions import allow, bind_reader, create
+from tests.integration.lbctl.traefik import KINDS, definition
+from tests.integration.permissions import allow, bind_reader, binding, create, documents
 from tests.support.api_servers import define
 from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.support.controller.cluster import Cluster, a_cluster
@@ -221,6 +223,30 @@ async def test_what_if_names_the_permissions_that_the_reader_roles_lack(
     await allow(cluster, "reader", {"apiGroups": ["networking.k8s.io"], "resources": ["ingresses"], "verbs": ["list"]})
     assert await lbctl(*what_if) == 2
     assert "no permission to list pods in all namespaces" in capsys.readouterr().err
+
+
+async def test_the_application_reader_may_list_the_routes_of_every_installed_kind(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    kinds = [KINDS["IngressRoute"], KINDS["GRPCRoute"]]
+    await define(cluster.client, *map(definition, kinds))
+    for kind in kinds:
+        await cluster.add(kind, "shop", {"namespace": "default"}, spec={})
+    await cluster.add(NODES, "n2")
+    await bind_reader(cluster, "reader")
+    what_if = ("what-if", "-o", "json", "--kubeconfig", str(cluster.server.kubeconfig), "--as", "reader")
+    assert await lbctl(*what_if) == 2
+    gaps = " ".join(json.loads(capsys.readouterr().out)["gaps"])
+    assert ("grpcroutes" in gaps, "ingressroutes" in gaps, "httproutes" in gaps) == (True, True, False)
+
+    (role,) = documents("components/application-reader/role.yaml")
+    await create(cluster, role, binding("ClusterRole", role["metadata"]["name"], "reader"))
+    await lbctl(*what_if)
+    printed = capsys.readouterr()
+    assert "no permission to list" not in printed.err
+    assert [row["kind"] for row in json.loads(printed.out)["outages"]] == ["GRPCRoute", "IngressRoute", "Service"]
+    granted = {(group, name) for rule in role["rules"] for group in rule["apiGroups"] for name in rule["resources"]}
+    assert granted >= {(group, name) for group, names in OTHER_ROUTES.items() for name in names}
 
 
 async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

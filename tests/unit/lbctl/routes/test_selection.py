@@ -92,6 +92,13 @@ UNCERTAIN = {
     "does not evaluate its match": ("http://a.b/", ingress_route("Host('a.b'"), WITH_CRD),
     "query parameter id": ("http://a.b/?id=1", ingress_route("Host(`a.b`) && Query(`id`, `2`)"), WITH_CRD),
     "may not be served": (f"http://{APP}/", NARROW, ON_WEB, OTHER),
+    "names this host, so": (f"{URL}/b", ingress(path="/a"), ingress("all", host=""), OTHER),
+    "/(.*) of Ingress default/all": (
+        f"{URL}/a",
+        ingress(path="/a"),
+        ingress("all", path="/(.*)", match="Other", to="a"),
+        OTHER,
+    ),
     "normalize": (f"{URL}/a/../b",),
     "GRPCRoute default/api": (URL, an_object("GRPCRoute", "api", "default", spec={"hostnames": [HOST]})),
 }
@@ -108,6 +115,13 @@ def test_the_rule_that_a_controller_chooses(name):
 def test_a_choice_that_is_not_certain_is_a_stated_gap(gap):
     path = follow(*site(*UNCERTAIN[gap]))
     assert any(gap in hop.text for hop in path.hops if hop.state.name in {"NOT_TESTED", "WARN"})
+
+
+def test_a_proxy_may_bring_a_request_to_another_entry_point():
+    objects = (ingress(host=""), ingress_route(f"Host(`{HOST}`)", tls={}, to="wiki"), WITH_CRD)
+    assert site(URL, *objects)[0].doubts == ()
+    (doubt,) = site(URL, *objects, resolved=("203.0.113.1",))[0].doubts
+    assert "IngressRoute default/wiki takes it if a proxy" in doubt
 
 
 def test_a_rule_of_another_controller_explains_a_miss():
