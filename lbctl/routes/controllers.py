@@ -109,14 +109,15 @@ def traefiks_of(route: IngressRoute, routing: Routing, facts: Facts) -> list[Con
 def traefiks(facts: Facts) -> Sequence[Controller]:
     """Return the installations of Traefik whose Pods are known. One has the same Services and flags in all its Pods."""
     installations: dict[object, tuple[list[Service], list[PodInfo]]] = {}
-    for pod in filter(traefik.is_traefik, (facts.environment and facts.environment.pods) or ()):
+    pods = None if facts.environment is None else facts.environment.pods
+    for pod in filter(traefik.is_traefik, pods or ()):
         selecting = [service for service in facts.visible_services if _selects(service, pod) and tcp_ports(service)]
         balanced = [service for service in selecting if service.spec.type == "LoadBalancer"]
         services = balanced or [service for service in selecting if tcp_ports(service) & WEB_PORTS]
         if services or pod.host_network or pod.ports & WEB_PORTS:
             identity = (pod.namespace, pod.arguments, *(service.key for service in services))
             installations.setdefault(identity, (services, []))[1].append(pod)
-    return [Controller(tuple(services), tuple(pods), "traefik") for services, pods in installations.values()]
+    return [Controller(tuple(services), tuple(members), "traefik") for services, members in installations.values()]
 
 
 def entrances(route: Ingress | IngressRoute, controller: Controller, facts: Facts) -> list[tuple[Service, int, str]]:

@@ -71,7 +71,9 @@ class Settings:
             return Fit.NO
         entry_point = self.entry_point_at(ports)
         if self.redirects(entry_point):
-            return self._fit_after_redirect(route)
+            # The client comes back with HTTPS, so the route of that request is the one to follow.
+            has_https = any(self.scheme_of(route, name) == "https" for name in self.entry_points_of(route))
+            return Fit.YES if has_https else Fit.MAYBE
         if scheme == "http" and asks_for_tls(route):
             return Fit.NO
         if not entry_point:
@@ -82,10 +84,6 @@ class Settings:
         fit = Fit.of(entry_point in self.entry_points_of(route) and scheme == self.scheme_of(route, entry_point))
         has_selector = isinstance(route, IngressRoute) and self.is_on(f"{CRD_PROVIDER}.labelselector")
         return min(fit, Fit.MAYBE) if has_selector else fit
-
-    def _fit_after_redirect(self, route: Ingress | IngressRoute) -> Fit:
-        """The client comes back with HTTPS, so the route of that request is the one to follow."""
-        return Fit.of(any(self.scheme_of(route, name) == "https" for name in self.entry_points_of(route)))
 
     def obstacle(self, route: IngressRoute) -> tuple[str, str] | None:
         """Return why an IngressRoute is not served, and the remedy."""

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import pairwise
 from typing import Final
 
 from lbctl.analysis.findings import Finding
-from lbctl.facts.model import PodInfo
 from lbctl.routes.controllers import Controller
+from lbctl.routes.flags import common_flags, values_of
 from lbctl.routes.model import Gateway, Ingress, Survey
 
 _PROVIDER: Final = "providers.kubernetesingress"
@@ -17,29 +16,10 @@ _ROUTER: Final = "traefik.ingress.kubernetes.io/router"
 EXTERNAL_NAMES: Final = f"{_PROVIDER}.allowexternalnameservices"
 
 
-def _of_pod(pod: PodInfo) -> dict[str, str]:
-    flags = {}
-    for argument, following in pairwise((*pod.arguments, "-")):
-        name, equals, value = argument.partition("=")
-        if not equals:
-            value = "true" if following.startswith("-") else following
-        if name.startswith("-"):
-            flags[name.lstrip("-").lower()] = value.replace("$(POD_NAMESPACE)", pod.namespace)
-    return flags
-
-
 def _flags(controller: Controller) -> Mapping[str, str]:
-    """Return the controller's flags; none if its Pods differ, or if something else may override them."""
-    first, *others = [_of_pod(pod) for pod in controller.pods or ()] or [{}]
-    overridden = "configfile" in first or any(name.startswith(f"{_PROVIDER}nginx") for name in first)
-    if overridden or any(flags != first for flags in others):
-        return {}
-    return first
-
-
-def _values(text: str) -> list[str]:
-    """Split a list. With a variable in it, nothing is known."""
-    return [] if "$" in text else text.replace(",", " ").split()
+    """Return the controller's flags; none if Traefik's imitation of ingress-nginx may serve an Ingress in spite of them."""
+    flags = common_flags(controller.pods or ())
+    return {} if any(name.startswith(f"{_PROVIDER}nginx") for name in flags) else flags
 
 
 def _has_provider(flags: Mapping[str, str]) -> bool:
@@ -49,14 +29,14 @@ def _has_provider(flags: Mapping[str, str]) -> bool:
 def published_service(controller: Controller, entry: Ingress | Gateway) -> str:
     """Return the Service whose address the controller writes to an Ingress; empty if that is unknown."""
     flags = _flags(controller)
-    keys = _values(flags.get("publish-service") or flags.get(_TRAEFIK_PUBLISH, ""))
+    keys = values_of(flags.get("publish-service") or flags.get(_TRAEFIK_PUBLISH, ""))
     return keys[0] if keys and isinstance(entry, Ingress) else ""
 
 
 def fixed_addresses(controller: Controller) -> list[str]:
     """Return the addresses that the controller is told to publish, such as a router's."""
     flags = _flags(controller)
-    return _values(flags.get("publish-status-address") or flags.get(f"{_PROVIDER}.ingressendpoint.ip", ""))
+    return values_of(flags.get("publish-status-address") or flags.get(f"{_PROVIDER}.ingressendpoint.ip", ""))
 
 
 def publish_setting(controller: Controller, entry: Ingress | Gateway, service: str) -> str:
@@ -79,7 +59,7 @@ def obstacles(controller: Controller, ingress: Ingress, survey: Survey) -> Itera
     """Yield the settings with which the controller ignores an Ingress."""
     flags = _flags(controller)
     for flag in ("watch-namespace", f"{_PROVIDER}.namespaces"):
-        watched = _values(flags.get(flag, ""))
+        watched = values_of(flags.get(flag, ""))
         if watched and ingress.namespace not in watched:
             advice = f"Change its --{flag}, or move the Ingress."
             yield Finding("LB206", f"the controller watches only namespace {', '.join(watched)}", advice)
@@ -92,7 +72,7 @@ def obstacles(controller: Controller, ingress: Ingress, survey: Survey) -> Itera
 
 
 def _traefik_class(flags: Mapping[str, str], ingress: Ingress) -> Iterator[Finding]:
-    served = _values(flags.get(f"{_PROVIDER}.ingressclass", ""))
+    served = values_of(flags.get(f"{_PROVIDER}.ingressclass", ""))
     if served and ingress.wanted_class not in served and not ingress.addresses:
         advice = f"Give the Ingress that class, or change --{_PROVIDER}.ingressclass."
         yield Finding("LB206", f"this Traefik takes only Ingresses of class {served[0]}", advice)
@@ -100,7 +80,7 @@ def _traefik_class(flags: Mapping[str, str], ingress: Ingress) -> Iterator[Findi
 
 def _entry_points(flags: Mapping[str, str], ingress: Ingress) -> Iterator[Finding]:
     existing = {name.split(".")[1] for name in flags if name.startswith("entrypoints.")}
-    wanted = _values(ingress.annotations.get(f"{_ROUTER}.entrypoints", "").lower())
+    wanted = values_of(ingress.annotations.get(f"{_ROUTER}.entrypoints", "").lower())
     if existing and wanted and {*existing, "traefik"}.isdisjoint(wanted):
         text = f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}"
         yield Finding("LB206", text, f"Correct the annotation {_ROUTER}.entrypoints.")
@@ -110,7 +90,7 @@ def _middlewares(ingress: Ingress, survey: Survey) -> Iterator[Finding]:
     if survey.middlewares is None:
         return
     existing = {_words(key) for key in survey.middlewares}
-    for reference in _values(ingress.annotations.get(f"{_ROUTER}.middlewares", "")):
+    for reference in values_of(ingress.annotations.get(f"{_ROUTER}.middlewares", "")):
         name, _, provider = reference.partition("@")
         if not provider or (provider == "kubernetescrd" and _words(name) not in existing):
             advice = f"Create the Middleware, and write it as NAMESPACE-NAME@kubernetescrd in {_ROUTER}.middlewares."
@@ -119,7 +99,7 @@ def _middlewares(ingress: Ingress, survey: Survey) -> Iterator[Finding]:
 
 def named_middlewares(ingress: Ingress, keys: Iterable[str]) -> list[str]:
     """Return those of these Middlewares that an Ingress names."""
-    references = _values(ingress.annotations.get(f"{_ROUTER}.middlewares", ""))
+    references = values_of(ingress.annotations.get(f"{_ROUTER}.middlewares", ""))
     named = {_words(reference.removesuffix("@kubernetescrd")) for reference in references}
     return sorted(key for key in keys if _words(key) in named)
 
