@@ -139,7 +139,7 @@ def other_routes_for(host: str, routing: Routing) -> list[OtherRoute]:
 
 def is_meant_for(rule: Rule, host: str) -> bool:
     """Return whether a rule that misses a request may be the mistake. A redirect for many hosts is not."""
-    return bool(rule.backends) or rule.host == host
+    return rule.host == host or not all(backend.is_built_in for backend in rule.backends)
 
 
 def routes_to(service: str, routing: Routing) -> Iterator[Route]:

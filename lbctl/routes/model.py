@@ -55,6 +55,11 @@ class Backend:
     port: int | str = 0
     kind: str = "Service"
 
+    @property
+    def is_built_in(self) -> bool:
+        """Whether Traefik answers itself, as for its dashboard, or for the placeholder behind a redirect."""
+        return self.key.endswith("@internal")
+
     def __str__(self) -> str:
         return f"{self.key}:{self.port}" if self.kind == "Service" else f"{self.kind} {self.key}"
 

@@ -55,8 +55,7 @@ def _foreign_parts(route: Route) -> Iterator[str]:
     if isinstance(route, HTTPRoute):
         yield from (f"{parent.kind} {parent.key}" for parent in route.parents if parent.kind not in {"Gateway", "Service"})
     for backend in route.backends:
-        is_traefik_itself = backend.key.endswith("@internal")
-        if backend.kind != "Service" and not is_traefik_itself:
+        if backend.kind != "Service" and not backend.is_built_in:
             yield str(backend)
 
 

@@ -124,6 +124,12 @@ def test_a_proxy_may_bring_a_request_to_another_entry_point():
     assert "IngressRoute default/wiki takes it if a proxy" in doubt
 
 
+def test_traefiks_redirect_for_all_hosts_is_not_blamed_for_an_unknown_one():
+    noop = [{"kind": "TraefikService", "name": "noop@internal"}]
+    survey, _ = site("http://typo.example/", ingress_route("HostRegexp(`.+`)", services=noop, tls={}), WITH_CRD)
+    assert survey.routes == ()
+
+
 def test_a_rule_of_another_controller_explains_a_miss():
     survey, _ = site(URL, ingress(address=OTHER_IP), a_service("second", OTHER_IP))
     assert survey.miss is Miss.ADDRESS
