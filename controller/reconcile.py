@@ -8,7 +8,6 @@ StatusWriter, which runs concurrently. Nothing is decided before all caches have
 from __future__ import annotations
 
 import asyncio
-import gc
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -172,8 +171,6 @@ class Reconciler:
         self._write_unblocked()
         self.pool_statuses.enqueue(self.planner.ledger.take_touched())
         self.gateway_conditions.enqueue(self._stores.gateways.take_touched())
-        if self._resync:
-            gc.freeze()  # The initial list is long-lived; spare the garbage collector from rescanning 10,000 Services.
         self._resync = False
 
     def _change(self) -> tuple[Change, Mapping[ServiceKey, str]]:
