@@ -11,7 +11,7 @@ such a TCP connection overrides what a program asked for, so each of its three p
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from typing import Final, NamedTuple, TypeAlias
@@ -68,6 +68,8 @@ class PodTable:
         self._involved: dict[ServiceKey, _Source] = {}
         """The Services from which the redirects were derived, as they were then."""
         self._lost_addresses: set[str] = set()
+        self._searched_for: AbstractSet[NodeName] = frozenset()
+        """The avoided nodes for which `_involved` is complete."""
         self._redirects = PodRedirects()
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
@@ -90,7 +92,7 @@ class PodTable:
             redirects = PodRedirects()
             # The rules for external IPs are updated in the same step, and must not depend on this.
             with self.isolate("traffic steering", "choosing replacements for Pods"):
-                redirects = self._derive(world)
+                redirects = self._derive(world, changed)
             if redirects != self._redirects:
                 self._redirects = redirects
         return self._redirects
@@ -102,6 +104,7 @@ class PodTable:
         self._changed = set()
         self._involved = {}
         self._lost_addresses = set()
+        self._searched_for = frozenset()
         self._redirects = PodRedirects()
 
     def _has_news(self, key: ServiceKey, world: World) -> bool:
@@ -132,12 +135,33 @@ class PodTable:
                 return True
         return not self._lost_addresses.isdisjoint(addresses_of(self._caches.cached_service(key)))
 
-    def _derive(self, world: World) -> PodRedirects:
+    def _find_involved(self, world: World, avoided: AbstractSet[NodeName], changed: AbstractSet[ServiceKey]) -> None:
+        """Update the involved Services. All are searched only for a new lost IP, because any of them may list it."""
+        searched_for = self._searched_for
+        self._searched_for = frozenset()  # In case this fails.
+        keys: Collection[ServiceKey] = changed
+        lost = self._addresses_on(avoided, changed | self._involved.keys())
+        if avoided != searched_for or not lost <= self._lost_addresses:
+            keys = list(self._caches.services_with_slices())
+            lost = self._addresses_on(avoided, keys)
+            self._involved = {}
+        self._lost_addresses = lost
+        for key in keys:
+            if self._is_involved(key, world):
+                self._involved[key] = self._source(key)
+            else:
+                self._involved.pop(key, None)
+        self._searched_for = avoided
+
+    def _derive(self, world: World, changed: AbstractSet[ServiceKey]) -> PodRedirects:
         avoided = self._failed | self._unreliable
         clients = self._clients(world) if avoided else {}
-        keys = list(self._caches.services_with_slices()) if clients else []
-        self._lost_addresses = {address for key in keys for address in self._addresses_on(avoided, key)}
-        self._involved = {key: self._source(key) for key in keys if self._is_involved(key, world)}
+        if clients:
+            self._find_involved(world, avoided, changed)
+        else:
+            self._involved = {}
+            self._lost_addresses = set()
+            self._searched_for = frozenset()
         slices = {key: self._caches.slices_of(key) for key in sorted(self._involved)}
         if not self._lost_addresses:
             return PodRedirects()
@@ -191,10 +215,13 @@ class PodTable:
                     local.append(service)
         return sorted(local, key=lambda service: (-_web_port_count(service), service.key))
 
-    def _addresses_on(self, nodes: AbstractSet[NodeName], key: ServiceKey) -> Iterator[str]:
-        for endpoint in endpoints_in(self._caches.slices_of(key)):
-            if endpoint.node_name in nodes:
-                yield from endpoint.addresses
+    def _addresses_on(self, nodes: AbstractSet[NodeName], services: Iterable[ServiceKey]) -> set[str]:
+        addresses: set[str] = set()
+        for key in services:
+            for endpoint in endpoints_in(self._caches.slices_of(key)):
+                if endpoint.node_name in nodes:
+                    addresses.update(endpoint.addresses)
+        return addresses
 
     def _objection(self, candidate: Candidate) -> str:
         if candidate.objection:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import copy
+import random
+
 import pytest
 from msgspec.structs import replace
 
@@ -250,6 +253,37 @@ def test_an_unrelated_change_reads_only_its_own_slices(site):
     site.slices_read = 0
     site.table.update(site.world, {"3"}, set())
     assert site.slices_read == 1
+
+
+def test_a_change_to_a_service_of_the_failed_node_reads_no_unrelated_slices(site):
+    for number in range(50):
+        site.put(f"unrelated-{number}", "other-2")
+    site.redirects()
+    site.put("web", "web-1 web-2 web-3 web-4")
+    site.read_pods()
+    site.slices_read = 0
+    assert ip("web-4") in site.replacements()
+    assert site.slices_read < 20
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_redirects_after_many_changes_are_those_of_a_search_of_all_services(site, seed):
+    chance = random.Random(seed)  # noqa: S311 - repeatable
+    pods = [f"{workload}-{node}" for workload in ("web", "other") for node in "234"]
+    results = set()
+    nodes = {"failed": "3", "unreliable": ""}
+    for step in range(60):
+        if chance.random() < 0.1:
+            nodes = {"failed": chance.choice("34"), "unreliable": chance.choice(["", "2"])}
+        claims_lost_ip = {"other-2": ip("web-3")} if chance.random() < 0.2 else None
+        endpoints = chance.sample(pods, chance.randrange(4))
+        site.put(chance.choice(["web", "second", "third"]), " ".join(endpoints), addresses=claims_lost_ip)
+        redirects = site.redirects(**nodes)
+        fresh = copy.copy(site.table)
+        fresh.reset()
+        assert redirects == fresh.update(site.world, {nodes["failed"]}, set(nodes["unreliable"])), step
+        results.add(frozenset(redirects.backends))
+    assert len(results) > 2
 
 
 def test_one_pod_of_each_workload_is_read_and_again_once_it_is_gone(site):
