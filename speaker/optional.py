@@ -27,6 +27,7 @@ _MODULES: Final = {
     "Reporter": "speaker.steering.reporter",
     "ReturnPaths": "speaker.return_path.runner",
     "Steering": "speaker.steering.runner",
+    "WorkloadExchange": "speaker.steering.workload_exchange",
     "WorkloadReader": "speaker.steering.workload_reader",
 }
 
@@ -40,6 +41,7 @@ if TYPE_CHECKING:  # mypy and the import contracts read this.
     from speaker.steering.probe.sockets import Port as Port
     from speaker.steering.reporter import Reporter as Reporter
     from speaker.steering.runner import Steering as Steering
+    from speaker.steering.workload_exchange import WorkloadExchange as WorkloadExchange
     from speaker.steering.workload_reader import WorkloadReader as WorkloadReader
 else:
 

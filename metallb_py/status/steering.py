@@ -40,6 +40,8 @@ class SteeringStatus(Struct, kw_only=True):
     """The part of `problem` that keeps it from keeping connections; None if that is unknown."""
     bypassing_cni: str | None = None
     """The CNI that takes the Pods' packets past the redirects; empty if there is none, and None if that is unknown."""
+    unread: Sequence[str] = ()
+    """The Services whose Pods it cannot redirect yet, because it does not know whether they are stateless."""
 
 
 class DirectReturnStatus(Struct, kw_only=True):

@@ -100,6 +100,8 @@ class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     None without BGP, and if the speaker or its stand-in is of release 0.9 or older.
     """
     preempt_delay: PreemptDelay | None = None
+    shares_workloads: bool = False
+    """Whether the speaker answers the queries of steering/workload_exchange.py."""
 
     def __post_init__(self) -> None:
         for address in self.addresses:

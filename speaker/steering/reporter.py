@@ -7,7 +7,7 @@ before. Avoidance keeps new connections away from the endpoints on a failed node
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 from typing import Final, TypeAlias
 
 from config.model import IPAddress, NodeName
@@ -40,6 +40,8 @@ class Reporter:
         """Why it is not known that packets reach this node's rules; empty if it is."""
         self.cluster_ip_problem: str | None = None
         """Why kube-proxy's settings rule out redirects of cluster IPs; empty if they do not."""
+        self.unread: Collection[str] = ()
+        """A live view of the Services with a workload of which no Pod has been read."""
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
@@ -171,6 +173,7 @@ class Reporter:
             forwarded={str(ip): dict(owners.items()) for ip, owners in self._forwarded.items()},
             forwarding_problem=self._forwarding_problem,
             bypassing_cni=bypassing_cni(interfaces),
+            unread=list(self.unread),
         )
 
 

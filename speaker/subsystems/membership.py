@@ -117,6 +117,11 @@ class MembershipSubsystem(Follower):
         nodes = self._api.observer.world.cluster.nodes
         return other_speakers(self._pods, self._context.me, nodes, self._api.stores.nodes)
 
+    def speaker_count(self) -> int:
+        """Return how many nodes have a running speaker Pod, this one included."""
+        others = self._other_speakers() or {}
+        return len(set(others.values())) + 1
+
     def _is_only_node(self) -> bool:
         return self._api.observer.world.cluster.nodes.keys() == {self._context.me}
 

@@ -64,7 +64,11 @@ class SteeringSubsystem:
             "steering-source-nat": self.steering.source_nat.run,
         }
         if pods is not None:
-            reader = optional.WorkloadReader(context.client, api.observer, pods.workloads, self.steering.pod_read)
+            exchange = None
+            if membership.exchange is not None:
+                exchange = optional.WorkloadExchange(membership.exchange, pods.workloads, membership.speaker_count)
+            reader = optional.WorkloadReader(context.client, api.observer, pods.workloads, self.steering.pod_read, exchange)
+            self._reporter.unread = pods.workloads.unread
             self._tasks["steering-workloads"] = reader.run
         # Steering works only beside kube-proxy. Node health polls that anyway, unless it is turned off.
         if membership.checks is None:
