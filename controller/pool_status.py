@@ -83,6 +83,8 @@ class PoolStatuses:
 
     async def _sync(self, name: str) -> None:
         """Write the counters of a pool, if its status differs."""
+        if self._stores.pool(self._namespace, PoolName(name)) is None:
+            self._written.pop(name, None)
         wanted = self._needed_update(name)
         if wanted is not None:
             with suppress(NotFound):  # Deleted; the watch will report it.

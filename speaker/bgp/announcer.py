@@ -197,7 +197,7 @@ class Announcer:
 
     def sync(self, config: Config) -> None:
         """Recompute this node's BGP sessions from the BGPPeers, the node's addresses and the discovered routers."""
-        self._learn_asns()
+        self._learn_asns(config)
         facts = replace(
             self._node_facts(),
             asns=dict(self._learned_asns),
@@ -227,8 +227,11 @@ class Announcer:
         for service in self.table.decisions:
             self._report_peers(service)
 
-    def _learn_asns(self) -> None:
-        """Remember the AS that a router reported, for peers with dynamicASN."""
+    def _learn_asns(self, config: Config) -> None:
+        """Remember the AS that a router reported, for peers with dynamicASN, until its BGPPeer is deleted."""
+        if config is not self._synced_config:
+            known = {peer.name for peer in config.all_peers} | {peering.peer for peering in self.peering_set.peerings}
+            self._learned_asns = {peer: asn for peer, asn in self._learned_asns.items() if peer in known}
         for peering in self.peering_set.peerings:
             state = self.state_of(peering)
             if state is not None and state.peer is not None:

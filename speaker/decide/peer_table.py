@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
@@ -354,6 +355,10 @@ class PeerTable:
         nodes = [node for node, row in self._rows.items() if row.out_of_touch_at < math.inf]
         return sorted(nodes, key=lambda node: self._rows[node].out_of_touch_at)
 
+    def forgotten(self, nodes: AbstractSet[NodeName]) -> list[NodeName]:
+        """Return those of the nodes of which nothing is left: no speaker, no Node object, and no recent departure."""
+        return [node for node in nodes - self.names if node not in self._rows and self._is_deleted(node)]
+
     def with_host(self, *states: Host) -> list[NodeName]:
         """Return the nodes whose host probes have one of these results."""
         return [node for node, row in self._rows.items() if row.host in states]
@@ -495,12 +500,19 @@ class PeerTable:
     def _forget_departed(self, now: float) -> None:
         """Forget the nodes whose speaker left long ago.
 
-        One that was declared dead stays, because a network partition may last.
+        One that was declared dead stays until its Node is deleted, because a network partition may last.
         """
         for node, row in list(self._rows.items()):
             says_no_more = row == Row(row.speaker, gone_at=row.gone_at, announced_shutdown=row.announced_shutdown)
-            if says_no_more and now >= row.gone_at + KUBERNETES_NOTICES_S:
+            is_over = says_no_more or (self._is_deleted(node) and row.host is Host.UNWATCHED)
+            if is_over and now >= row.gone_at + KUBERNETES_NOTICES_S:
                 del self._rows[node]
+        for node in self.forgotten(self._lacking_sessions.keys()):
+            del self._lacking_sessions[node]
+
+    def _is_deleted(self, node: NodeName) -> bool:
+        nodes_are_listed = bool(self._cluster.nodes)
+        return nodes_are_listed and node not in self._cluster.nodes
 
 
 # What follows from the health reports

@@ -367,6 +367,7 @@ class Membership:
     def _tick_peers(self) -> None:
         if self.peers.tick(asyncio.get_running_loop().time()):
             self._dirty.set()
+        self._infos.forget_deleted_nodes()
 
     async def leave(self, *, timeout_s: float) -> None:
         """Broadcast that this member leaves; return once that is sent or on timeout. Call stop() afterwards."""

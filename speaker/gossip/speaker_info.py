@@ -89,7 +89,7 @@ def decode(data: bytes) -> SpeakerInfo | None:
 
 
 class SpeakerInfos:
-    """The SpeakerInfo of every speaker that has ever been a member, so that a partitioned one is not taken for a foreign host."""
+    """The SpeakerInfo of every speaker that has been a member, so that a partitioned one is not taken for a foreign host."""
 
     def __init__(self, peers: PeerTable) -> None:
         self._peers = peers
@@ -112,6 +112,14 @@ class SpeakerInfos:
         """
         if node in self._infos:
             self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
+
+    def forget_deleted_nodes(self) -> None:
+        """Drop the messages of the nodes that the PeerTable has forgotten."""
+        forgotten = self._peers.forgotten(self._infos.keys())
+        for node in forgotten:
+            del self._infos[node]
+        if forgotten:
+            self.macs = MappingProxyType({node: info.macs for node, info in self._infos.items()})
 
     def learn(self, data: bytes) -> bool:
         """Store a member's SpeakerInfo message; return whether to resend ours, because that member announces and may lack it."""

@@ -127,6 +127,8 @@ class Forwarder:
         """Update which nodes serve each IP, from a batch of election results and the weights of direct server return."""
         if self.phase.has_plan and shares:
             self._comebacks.follow(self._peers.world.cluster.health, world.cluster.health, now)
+        if world.cluster.nodes is not self._peers.world.cluster.nodes:
+            self.placement.forget_deleted_nodes(world.cluster.nodes)
         self._peers = Peers(self._peers.table, world)
         self.neighbors.update(world)
         taken: dict[IPAddress, Decision | None] = {}

@@ -177,6 +177,10 @@ class Placement:
                 self._with_new_shares.add(address)
             self._apply_shares(address, wanted, now)
 
+    def forget_deleted_nodes(self, nodes: Container[NodeName]) -> None:
+        """Drop the last weights of all but these nodes."""
+        self.last_weights = {node: weight for node, weight in self.last_weights.items() if node in nodes}
+
     def _apply_shares(self, address: IPAddress, wanted: Shares, now: float) -> None:
         self.last_weights |= wanted.weights
         rings = self.rings.setdefault(address, Rings(self._me, wanted.assignment, by_client=wanted.by_client))

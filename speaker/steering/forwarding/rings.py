@@ -205,6 +205,8 @@ class Rings:
     def polled(self, node: NodeName, buckets: BucketSet, now: float) -> None:
         """Record that a node has loaded its forwarding rules for these hash buckets."""
         self.joining -= self.held_by(node) & buckets
+        if node not in self._polled:
+            self._polled = {other: (polled, until) for other, (polled, until) in self._polled.items() if now < until}
         self._polled[node] = (buckets, now + ROUND_S)
 
     def counted(self, counts: Counter[int], began: float, now: float, *, still_announces: bool) -> bool:
