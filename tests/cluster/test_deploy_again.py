@@ -192,6 +192,18 @@ def test_later_runs_lose_no_setting_ip_or_connection(empty_cluster: Cluster, clo
     assert service["spec"]["loadBalancerSourceRanges"] == ["192.168.20.128/25"]
 
 
+def test_a_run_ends_with_the_features_that_do_not_work(empty_cluster: Cluster, clone: Clone) -> None:
+    next_build(clone, images.current(), {"build": File(b"1")})
+    printed = clone.deploy(USUAL)
+    assert "runs in context" in printed
+    assert "WARNING: LB" not in printed
+
+    empty_cluster.run("n2", "ip", "link", "add", "cilium_host", "type", "veth", "peer", "name", "cilium_net")
+    _, _, last_lines = clone.deploy(USUAL).partition("is deployed, with warnings")
+    empty_cluster.run("n2", "ip", "link", "delete", "cilium_host")
+    assert re.search(r"WARNING: LB096: .* on n2: Cilium .* up to 5 s.*\n +Fix: ", last_lines)
+
+
 def test_a_run_that_would_cost_a_service_fails(empty_cluster: Cluster, clone: Clone) -> None:
     cluster = empty_cluster
     current = images.current()

@@ -118,6 +118,7 @@ def test_make_deploy_installs_and_upgrades_with_a_node_off(empty_cluster: Cluste
 
     printed = user.shell(f"{deploy} {without_n3}")
     assert printed.split()[-2:] == ["curl", f"http://{cluster.external_ip('web')}/"]
+    assert "WARNING: LB085" in printed
     (image,) = re.findall(r"Delivering (.*)", printed)
     assert_service_answers(cluster, image)
     wait_for(lambda: nodes_with_ready_speaker("--fast-failover") == {"n1", "n2"}, "the live speakers")

@@ -29,6 +29,7 @@ from tests.support.labs import Lab, running_lab
 from tests.support.marks import core, system
 
 pytestmark = [core, pytest.mark.needs("root", "nginx", "nft", "conntrack", "curl")]
+SELF_CHECKS = ("fast failover can act", "traffic steering works on every node", "Pod IPs and cluster IPs can be redirected")
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +55,7 @@ async def serve(lab: Lab, stage: Stage, name: str, **spec: object) -> tuple[Watc
 
     async def self_checks_pass() -> bool:
         by_claim = {check["claim"]: check for check in await asyncio.to_thread(checks, lab)}
-        for claim in ("fast failover can act", "traffic steering works on every node"):
+        for claim in SELF_CHECKS:
             assert by_claim[claim]["status"] == "OK", str(by_claim[claim])
         return True
 

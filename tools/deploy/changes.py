@@ -146,9 +146,9 @@ def _report(plan: Plan, options: Options, tag: str, *, healthy: bool) -> None:
         shell.step(f"metallb-py {tag} runs in context {cluster.context}")
     else:
         shell.step(cluster.advice(f"metallb-py {tag} is deployed, with warnings. `lbctl doctor` names their remedies"))
+    features.report(cluster, unavailable)
     if plan.has_pool:
         lb_class = plan.merged.get("loadBalancerClass") or ""
         services.report(cluster, lb_class, ingress.SERVICE if options.ingress else "")
     else:
         shell.note("Services get no IP until there is a pool. Add POOL=FIRST_IP-LAST_IP, or see docs/how-to/bgp.md.")
-    features.report(cluster, unavailable)

@@ -21,8 +21,6 @@ def unavailable(cluster: Cluster, namespace: str) -> list[Document]:
 
 def report(cluster: Cluster, warnings: Sequence[Document]) -> None:
     """Print each warning, which has the reason and the cost, and its remedy."""
-    if warnings:
-        shell.step("Some features do not work on this cluster")
     for warning in warnings:
         shell.note(f"WARNING: {warning['code']}: {warning['finding']}")
         shell.note(cluster.advice(f"Fix: {warning['remedy']}"))
