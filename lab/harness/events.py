@@ -53,6 +53,7 @@ ONLY_IN_LAB: Final = (
     "interrupt_link",
     "reboot_switch",
     "replace_all_speakers",
+    "restart_k3s",
     "stop_forwarding",
 )
 
@@ -62,6 +63,8 @@ DRAIN_AFTER_S: Final = 2.0
 HALT_S: Final = 3.0
 """How long a host still answers after `poweroff` has stopped its containers, unless the caller says."""
 STARVED_BEFORE_S: Final = 5.0
+K3S_PARTS: Final = ("kubelet", "kube-proxy", "containerd")
+"""The programs that end with the service of k3s. A lab without containers has only kube-proxy."""
 MEMBERLIST_PORT: Final = 7946
 BGP_PORT: Final = 179
 
@@ -264,10 +267,13 @@ def reboot(lab: Handle, node: str, *, gracefully: bool = False, kube_proxy_late_
 
 
 @contextmanager
-def power_off(lab: Handle, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0) -> Iterator[float]:
+def power_off(
+    lab: Handle, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0, embedded_s: float = 0
+) -> Iterator[float]:
     """An ordinary `poweroff`: the kubelet, kube-proxy and the containers stop together, and nobody tells Kubernetes.
 
     The host answers for `halt_s` more. With systemd that is from 2 s, to 90 s if a unit ignores SIGTERM.
+    On a k3s server, kube-proxy is part of a process that exits up to 2 s late, so it first answers for `embedded_s`.
     """
     with _downtime(lab, node, kube_proxy_late_s) as outage:
         with overlap.frozen(lab, node):
@@ -275,9 +281,14 @@ def power_off(lab: Handle, node: str, *, halt_s: float | None = None, kube_proxy
             pids = [pid for pod in lab.pods() if pod["node"] == node for pid in pod["pids"].values()]
             for pid in pids:
                 send(pid, signal.SIGTERM)
+            embedded = services.pop("kube-proxy", None) if embedded_s else None
             for pid in services.values():
                 send(pid, signal.SIGKILL)
             signal_all(pids, signal.SIGCONT)
+            if embedded is not None:
+                send(embedded, signal.SIGCONT)
+                time.sleep(embedded_s)
+                send(embedded, signal.SIGKILL)
             time.sleep(halt_s or HALT_S)
             began_at = outage.enter_context(fault(lab, Kill(node)))
         outage.enter_context(_second_link_unplugged(lab, node))
@@ -494,6 +505,21 @@ def stall_kube_proxy(lab: Handle, node: str) -> Lasting:
     if pid is None:
         raise NotPlayableError(f"no kube-proxy runs on {node}")
     return overlap.stopped(lab, node, pid)
+
+
+@contextmanager
+def restart_k3s(lab: Handle, node: str) -> Iterator[None]:
+    """A node's K3S_PARTS are killed, and start again at the end. Its containers and kube-proxy's rules stay."""
+    _require_power(lab, node)
+    host = lab.hosts[node]
+    with alone(lab, f"a restart of k3s on {node}"), ExitStack() as restart:
+        running = host.services()
+        for name in K3S_PARTS:
+            if name in running:
+                part = Service(host, name)
+                part.stop()
+                restart.callback(part.start)
+        yield
 
 
 def kill_controller(lab: Handle, seconds: float = 0) -> None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
+from metallb_py.kernel.local_http import Response
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.resources import PODS
@@ -19,10 +20,11 @@ POD_READ_TIMEOUT_S: Final = 0.7
 
 The API server may be shutting down too, and the routes should be gone within 2 s.
 """
-ALL_TOLD_S: Final = 0.5
-"""How long to watch whether kube-proxy stops too.
+ALL_TOLD_S: Final = 2.5
+"""How long to watch whether kube-proxy and the kubelet stop too. A speaker that is stopped alone takes this long to exit.
 
-systemd tells all containers to stop within 0.1 s. A speaker that is stopped alone takes this long to exit.
+systemd tells everything to stop within 0.1 s. But a k3s server runs both in its own process, which first waits for its
+datastore for up to 2 s.
 """
 PROXY_EXITS_S: Final = 4.0
 """kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes."""
@@ -70,17 +72,22 @@ async def find_departure(
 
 
 async def proxy_stops_too(proxy: ProxyClient) -> bool:
-    """Return whether kube-proxy stops together with this speaker, which tells a shutdown from a failed liveness probe."""
+    """Return whether kube-proxy and the kubelet stop together with this speaker, as only in a shutdown of the host.
+
+    Either may be restarting. But after a failed liveness probe, it is the kubelet that stops the speaker, so that one runs.
+    """
     loop = asyncio.get_running_loop()
     all_told_at = loop.time() + ALL_TOLD_S
     with suppress(TimeoutError):
         async with asyncio.timeout(PROXY_EXITS_S):
             while True:
                 asked_at = loop.time()
-                result = await proxy.get_healthz()
+                result: Response | Result = await proxy.get_healthz()
+                if result is Result.REFUSED:
+                    result = await proxy.get_kubelet_healthz()
                 if result is Result.REFUSED:
                     return True
-                has_answered = result not in {Result.TIMEOUT, Result.FILTERED}
+                has_answered = result not in (Result.TIMEOUT, Result.FILTERED)
                 if has_answered and asked_at >= all_told_at:
                     return False
                 await asyncio.sleep(POLL_S)

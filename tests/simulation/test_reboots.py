@@ -59,6 +59,40 @@ def test_a_shutdown_is_recognized_although_kube_proxy_lacks_the_cpu_to_exit(monk
     assert lost_s(simulate(script, INGRESS)) <= POWER_CUT_S
 
 
+@pytest.mark.parametrize("embedded_s", [0.7, 2])
+def test_a_shutdown_is_recognized_although_an_embedded_kube_proxy_still_answers(embedded_s):
+    async def script(controls):
+        await controls.stage.play(story.PowerOff(node="n1", halt_s=15, seconds=5, embedded_s=embedded_s))
+
+    assert lost_s(simulate(script, INGRESS)) <= POWER_CUT_S
+
+
+@pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
+def test_a_restart_of_a_k3s_server_breaks_nothing(recommended):
+    async def script(controls):
+        api_outage = controls.stage.play(story.StopApi(seconds=15))
+        await asyncio.gather(api_outage, controls.restart_k3s(controls.node("n1"), 25))
+        await asyncio.sleep(10)
+        assert not controls.lines("host_shutting_down")
+
+    outcome = simulate(script, INGRESS, CLUSTER, recommended=recommended)
+    assert outcome.failures == []
+    assert outcome.breaks == []
+
+
+def test_a_speaker_that_stops_while_kube_proxy_restarts_announces_no_shutdown():
+    async def script(controls):
+        node = controls.node("n1")
+        restart = asyncio.create_task(controls.restart_kube_proxy(node, 5))
+        await asyncio.sleep(1)
+        node.speaker.terminate()
+        await restart
+        await asyncio.sleep(20)
+        assert not controls.lines("host_shutting_down")
+
+    assert simulate(script, INGRESS, CLUSTER).breaks == []
+
+
 def test_in_an_unrecognized_shutdown_the_speaker_leaves_rules_that_return_udp_flows(monkeypatch):
     monkeypatch.setattr(kubelet, "PROXY_EXITS_S", (10, 10))
     monkeypatch.setattr(netfilter, "PROGRAM_S", (0.07, 0.07))

@@ -184,7 +184,7 @@ class Player:
     async def _power_off(self, event: story.PowerOff) -> None:
         node = self._nodes[event.node]
         if node.is_up:
-            node.kubelet.stop_with_host()
+            node.kubelet.stop_with_host(event.embedded_s)
             if self._cluster.stacked is not None:
                 self._cluster.stacked.shut_down(node)
             await asyncio.sleep(event.halt_s or HALT_S)

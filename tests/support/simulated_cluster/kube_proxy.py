@@ -56,6 +56,7 @@ class KubeProxy:
         self.first_sync_s = 0.0
         """How much longer it is healthy without rules. Set it right after the boot."""
         self.own_ports = [HEALTHZ_PORT, METRICS_PORT] if health_port else []
+        self.is_listening = True
         self.is_watching = True
         self.process = node.start_process("kube-proxy")
         self._world = world
@@ -74,7 +75,7 @@ class KubeProxy:
         health_check = self._node.quirks.health_check
         if health_check is not None and port not in {HEALTHZ_PORT, METRICS_PORT}:
             return health_check(ip_address(host))
-        is_open = port in self._local_endpoints or port in self.own_ports
+        is_open = self.is_listening and (port in self._local_endpoints or port in self.own_ports)
         if not self._has_started or self.process.exited or not is_open:
             return Result.REFUSED
         if self.process.closed and not await self._world.until(lambda: not self.process.closed, HEALTHZ_TIMEOUT_S):

@@ -1,0 +1,75 @@
+"""A speaker tells its host's shutdown from a restart of the programs beside it, with a real kubelet and kube-proxy."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from lab.cluster.handle import Cluster
+from lab.harness import events
+from lab.waiting import wait_for
+from speaker.health.proxy_client import KUBELET_HEALTHZ_PORT
+from speaker.restart.departure import ALL_TOLD_S
+from tests.cluster.services import unbroken_connections, wait_healthy
+from tests.cluster.speakers import logs
+from tests.cluster.steering import owner, wait_until_all_succeed
+from tests.support.marks import long, recommended
+
+pytestmark = [long, recommended]
+RESTART_S = 10
+K3S_EXITS_S = 2
+HALT_S = 15
+
+
+def redirects(cluster: Cluster) -> int:
+    """Return how often a speaker has begun to redirect cluster IPs, as it does only for a silent host or a shutdown."""
+    return logs(cluster).count('"cluster_ips_redirected"')
+
+
+def test_a_restart_of_k3s_breaks_no_connection(cluster: Cluster) -> None:
+    ip = cluster.external_ip("web")
+    wait_healthy(cluster)
+    node = owner(cluster, ip)
+    before = redirects(cluster)
+    with unbroken_connections(cluster, ip):
+        with events.restart_k3s(cluster, node):
+            time.sleep(RESTART_S)
+            wait_until_all_succeed(cluster, ip)
+            assert cluster.announcer(ip) == node
+        wait_until_all_succeed(cluster, ip)
+    assert redirects(cluster) == before
+    cluster.wait_installed()
+
+
+def test_a_speaker_that_stops_without_kube_proxy_but_beside_its_kubelet_announces_no_shutdown(cluster: Cluster) -> None:
+    wait_healthy(cluster)
+    before = redirects(cluster)
+    proxy = cluster.service("n2", "kube-proxy")
+    proxy.stop()
+    events.stop_speaker(cluster, "n2")
+    proxy.start()
+    assert redirects(cluster) == before
+    cluster.wait_installed()
+
+
+def test_a_kubelet_closes_its_health_port_while_the_speaker_still_watches(cluster: Cluster) -> None:
+    ask = f"curl --silent --noproxy 127.0.0.1 http://127.0.0.1:{KUBELET_HEALTHZ_PORT}/healthz"
+    assert cluster.run("n2", *ask.split()) == "ok"
+    until_closed = f"timeout {ALL_TOLD_S} sh -c 'while {ask}; do sleep 0.02; done'"
+    cluster.hosts["n2"].shell(f"kill -TERM $(cat /run/pids/kubelet) && {until_closed}")  # It raises at the timeout.
+    cluster.wait_installed()
+
+
+def test_the_shutdown_of_a_k3s_server_is_known_before_its_host_falls_silent(cluster: Cluster) -> None:
+    def first_redirect_at() -> float:
+        wait_for(lambda: redirects(cluster) > before, "a redirect of cluster IPs")
+        return time.monotonic()
+
+    wait_healthy(cluster)
+    before = redirects(cluster)
+    with ThreadPoolExecutor(1) as thread:
+        redirected = thread.submit(first_redirect_at)
+        with events.power_off(cluster, "n3", halt_s=HALT_S, embedded_s=K3S_EXITS_S) as silent_since:
+            assert redirected.result() < silent_since
+    cluster.wait_nodes()
+    cluster.wait_installed()
