@@ -706,6 +706,15 @@ _ALL: Final = (
         Symptom.NONE,
     ),
     Code(
+        "LB098",
+        "A speaker does not know the workloads yet",
+        "A speaker redirects connections to a dead node's Pod only if it knows that the Pod's workload is stateless. A new "
+        "speaker learns that from the others or from the API server, usually within a minute.",
+        "Wait a minute. If it lasts, check that the speakers reach the API server and each other's memberlist port by TCP, "
+        "and that node health is on.",
+        Symptom.NONE,
+    ),
+    Code(
         "LB100",
         "The client has no route",
         "The machine that ran `lbctl probe` has no route to the IP, or a router or firewall reports the IP as unreachable.",

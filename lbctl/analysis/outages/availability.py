@@ -21,8 +21,10 @@ from lbctl.analysis.outages import limits
 from lbctl.facts.model import Facts
 from metallb_py.status.steering import SteeringStatus
 
-CODES: Final = frozenset({"LB076", "LB083", "LB084", "LB085", "LB096", "LB097"})
+CODES: Final = frozenset({"LB076", "LB083", "LB084", "LB085", "LB096", "LB097", "LB098"})
 """The codes of all obstacles."""
+UNREAD_MIN: Final = 10
+"""How many unread Services make a speaker's backlog an obstacle. A few are normal while applications roll out."""
 
 FeatureCheck = Callable[[Facts], list[Finding] | str | None]
 
@@ -115,6 +117,8 @@ def availability(facts: Facts) -> Availability:
     if Feature.EXTERNAL_IP_REDIRECTS | Feature.MARKS in turned_on:
         turned_on |= INTERNAL_REDIRECTS
         obstacles += _internal_obstacles(facts)
+        if not any(obstacle.finding.code == "LB084" for obstacle in obstacles):  # Without the permission, nothing is read.
+            obstacles += _backlogs(facts)
     return Availability(turned_on, tuple(obstacles))
 
 
@@ -182,6 +186,16 @@ def _internal_obstacles(facts: Facts) -> Iterator[Obstacle]:
         text = f"Cluster IPs are not redirected on {join_limited(older, NODES_SHOWN)}: the speaker is too old"
         finding = Finding("LB097", text, "Upgrade metallb-py.")
         yield Obstacle("a speaker is too old to redirect cluster IPs", Feature.CLUSTER_IP_REDIRECTS, finding)
+
+
+def _backlogs(facts: Facts) -> Iterator[Obstacle]:
+    """Yield an obstacle if some speakers have yet to learn which workloads are stateless."""
+    reports = facts.sections(lambda status: status.steering)
+    counts = {node: len(report.unread) for node, report in reports.items() if len(report.unread) >= UNREAD_MIN}
+    if counts:
+        nodes = join_limited(list(counts), NODES_SHOWN)
+        text = f"The Pods of up to {max(counts.values()):,} Services are not redirected on {nodes}: they have not been read yet"
+        yield Obstacle("a speaker does not know all workloads yet", INTERNAL_REDIRECTS, Finding("LB098", text))
 
 
 def _nodes_by(

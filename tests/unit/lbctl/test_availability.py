@@ -51,6 +51,7 @@ def printed_status(facts, capsys):
         (broken(BYPASSED), "LB076", "eBPF", "keep fast failover on", "5", "5"),
         ({"cluster_ip_problem": "kube-proxy has no clusterCIDR"}, "LB097", "no clusterCIDR", "set clusterCIDR", "1.5", "5"),
         ({"cluster_ip_problem": None}, "LB097", "too old", "Upgrade", "1.5", "5"),
+        ({"unread": [f"apps/shop-{number}" for number in range(10)]}, "LB098", "10 Services", "Wait a minute", "5", "5"),
         ({"nodes": 2}, "LB085", "2 of 2 speakers", "three speakers", "1.5", "56"),
         ({"bypassing_cni": "Cilium", "cluster_ip_problem": NO_CONFIGZ}, "LB096", "Cilium", "retry", "5", "5"),
         ({"links": ["cilium_host"]}, "LB096", "Cilium", "retry", "5", "5"),
@@ -101,6 +102,7 @@ def test_a_node_that_cannot_forward_still_redirects():
     ("changes", "result"),
     [
         ({"links": ["cni0", "flannel.1"]}, "OK"),
+        ({"unread": ["apps/just-rolled-out"]}, "OK"),
         ({"flags": ()}, "SKIP"),
         ({"flags": (), "nodes": 2, "links": ["cilium_host"]}, "SKIP"),
         ({"flags": ("--traffic-steering",), "links": ["cilium_host"], "cluster_ip_problem": NO_CONFIGZ}, "SKIP"),
