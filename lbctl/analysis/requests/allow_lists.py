@@ -23,7 +23,7 @@ def behind_cluster_policy(survey: Survey, controllers: Sequence[Controller]) -> 
 
 def _filters(route: Route, controller: Controller, survey: Survey) -> list[str]:
     if isinstance(route, IngressRoute):
-        return [f"Middleware {key}" for key in route.middlewares if key in survey.allow_lists]
+        return [f"Middleware {key}" for rule in route.rules for key in rule.middlewares if key in survey.allow_lists]
     if not isinstance(route, Ingress):
         return []
     if controller.product == "traefik" and "nginx" not in route.wanted_class:
