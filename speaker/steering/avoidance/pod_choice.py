@@ -6,6 +6,7 @@ import zlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import lru_cache
 from ipaddress import ip_address
 from itertools import islice
 from typing import Final, NamedTuple
@@ -23,6 +24,9 @@ REPLACEMENTS_MAX: Final = 8
 """The most replacements for one port of a Pod. Each node chooses other ones, so the load still spreads."""
 PORTS_MAX: Final = 2_000
 """The most redirected ports of all lost Pods together, which bounds the size of the rules."""
+
+# Each change to one Service chooses the replacements of all lost Pods again, mostly among the same IPs.
+_parse_ip: Final = lru_cache(maxsize=1 << 11)(ip_address)
 
 
 class Listing(NamedTuple):
@@ -69,7 +73,7 @@ class PodChoice:
         self.redirects = PodRedirects()
         self._me = me
         self._clients = clients
-        self._client_ips = {client: ip_address(client) for client in clients}
+        self._client_ips = {client: _parse_ip(client) for client in clients}
         self._slices = slices
         self._unreliable = unreliable
         self._headless = headless
@@ -114,7 +118,7 @@ class PodChoice:
                     continue
                 replacements = self._replacements(address, port, services, unusable)
                 if replacements and not self.is_full:
-                    frontend = Frontend(ip_address(address), "tcp", port)
+                    frontend = Frontend(_parse_ip(address), "tcp", port)
                     self._record(frontend, node, services, clients, replacements)
 
     def _clients_of(self, lost: str) -> list[str]:
@@ -149,7 +153,7 @@ class PodChoice:
         self, frontend: Frontend, node: NodeName, services: set[ServiceKey], clients: list[str], replacements: list[str]
     ) -> None:
         redirects = self.redirects
-        backends: list[Backend] = [(ip_address(address), frontend.port) for address in replacements]
+        backends: list[Backend] = [(_parse_ip(address), frontend.port) for address in replacements]
         redirects.backends[frontend] = tuple(backends)
         redirects.services.setdefault(node, set()).update(services)
         for client in clients:
@@ -208,13 +212,14 @@ def _ports(endpoint_slice: EndpointSlice) -> Iterator[int]:
             yield port.port
 
 
+@lru_cache(maxsize=1 << 11)
 def is_ip(text: str) -> bool:
     """Return whether an endpoint's address is an IP in its canonical form, so that it can be compared as text.
 
     The API server accepts names, and leading zeros. This is slow, so only the chosen addresses are checked.
     """
     try:
-        return str(ip_address(text)) == text
+        return str(_parse_ip(text)) == text
     except ValueError:
         return False
 
