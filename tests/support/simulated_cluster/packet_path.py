@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import ip_network
-from typing import Protocol
+from typing import Final, Protocol
 
 from config.model import IPAddress
 from tests.support.simulated_cluster.control_plane import ControlPlane
@@ -17,6 +17,9 @@ from tests.support.simulated_cluster.switch import Host, Switch
 from tests.support.simulated_cluster.world import World
 
 ProxyRules = dict[tuple[IPAddress, int], list[Pod]]
+
+SCRIPTED_PODS: Final = ip_network("198.19.0.0/16")
+"""For Pods that a script writes to the API server, and that no model runs. They answer pings, and nothing else."""
 
 
 class Loss(StrEnum):
@@ -130,6 +133,8 @@ class PacketPath:
     def ping(self, node: Node, address: IPAddress) -> IPAddress | None:
         """Return who replies to a node's ping for another node or a Pod, or sends an ICMP error."""
         pod = self._control_plane.pods_by_ip.get(address)
+        if pod is None and address in SCRIPTED_PODS:
+            return address
         if pod is None:
             host, network = self._switch.port_of(address)
             return address if self._switch.passes(node, host, network) else None
