@@ -8,7 +8,6 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
-from metallb_py.kernel.local_http import Response
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.resources import PODS
@@ -27,7 +26,11 @@ systemd tells everything to stop within 0.1 s. But a k3s server runs both in its
 datastore for up to 2 s.
 """
 PROXY_EXITS_S: Final = 4.0
-"""kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes."""
+"""How long to watch while kube-proxy does not answer.
+
+kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes. The kubelet may
+stop later still, because systemd does not stop it as a container.
+"""
 POLL_S: Final = 0.05
 
 
@@ -82,12 +85,10 @@ async def proxy_stops_too(proxy: ProxyClient) -> bool:
         async with asyncio.timeout(PROXY_EXITS_S):
             while True:
                 asked_at = loop.time()
-                result: Response | Result = await proxy.get_healthz()
-                if result is Result.REFUSED:
-                    result = await proxy.get_kubelet_healthz()
-                if result is Result.REFUSED:
+                result = await proxy.get_healthz()
+                if result is Result.REFUSED and await proxy.get_kubelet_healthz() is Result.REFUSED:
                     return True
-                has_answered = result not in (Result.TIMEOUT, Result.FILTERED)
+                has_answered = result not in {Result.REFUSED, Result.TIMEOUT, Result.FILTERED}
                 if has_answered and asked_at >= all_told_at:
                     return False
                 await asyncio.sleep(POLL_S)

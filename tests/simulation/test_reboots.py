@@ -67,6 +67,18 @@ def test_a_shutdown_is_recognized_although_an_embedded_kube_proxy_still_answers(
     assert lost_s(simulate(script, INGRESS)) <= POWER_CUT_S
 
 
+def test_a_shutdown_is_recognized_although_the_kubelet_outlasts_kube_proxy():
+    """Ingress controllers use the stopped Pods until the kubelet has exited, and no longer."""
+    kubelet_exits_s = 3
+
+    async def script(controls):
+        controls.node("n1").kube_proxy.is_listening = False
+        await controls.stage.play(story.PowerOff(node="n1", halt_s=15, seconds=5, embedded_s=kubelet_exits_s))
+        assert controls.lines("host_shutting_down")
+
+    assert lost_s(simulate(script, INGRESS)) <= kubelet_exits_s
+
+
 @pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 def test_a_restart_of_a_k3s_server_breaks_nothing(recommended):
     async def script(controls):
