@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from lbctl.analysis.addresses.pools import NO_POOL
@@ -135,7 +136,7 @@ def _wait_and_show(options: argparse.Namespace) -> int:
 
     connect.run("status", wait_for_rollout, options)
     if not wait.awaited and not wait.stalled:
-        return _show(_settled(options, deadline), options)
+        return _show(choose_settled(_samples(options, deadline)), options)
     _show(_collect(options), options)
     reasons = [f"{finding.code}: {finding.text}. {finding.remedy}" for finding in wait.stalled]
     timed_out = f"timed out after {timeout_s:g} s; {'; '.join(wait.awaited)}"
@@ -144,13 +145,27 @@ def _wait_and_show(options: argparse.Namespace) -> int:
     return EXIT_PROBLEM
 
 
-def _settled(options: argparse.Namespace, deadline: float) -> Facts:
-    """Return the first facts without a problem, or the last ones. A Service's own problem must not use up the timeout."""
+def _samples(options: argparse.Namespace, deadline: float) -> Iterator[Facts]:
+    """Yield fresh facts for SETTLE_S, and at least once. A Service's own problem must not use up the timeout."""
     deadline = min(deadline, time.monotonic() + SETTLE_S)
-    while True:
-        facts = _collect(options)
-        state = _state(facts, after_rollout=True)
-        is_settled = _exit_status(state) == EXIT_OK and not availability.warnings(facts)
-        if is_settled or facts.is_absent or time.monotonic() >= deadline:
-            return facts
+    yield _collect(options)
+    while time.monotonic() < deadline:
         time.sleep(POLL_S)
+        yield _collect(options)
+
+
+def choose_settled(samples: Iterable[Facts]) -> Facts:
+    """Return the first facts without a problem in which all features work; else the last without a problem; else the last.
+
+    Some clusters never have all features, and waiting for those must not change the exit status.
+    """
+    without_problem = None
+    for facts in samples:
+        if facts.is_absent:
+            return facts
+        if _exit_status(_state(facts, after_rollout=True)) != EXIT_OK:
+            continue
+        if not availability.warnings(facts):
+            return facts
+        without_problem = facts
+    return facts if without_problem is None else without_problem

@@ -13,7 +13,7 @@ from metallb_py.kernel.netfilter.program import ProgramError
 from speaker.steering.loading.kernel import BYPASSED, NO_KUBE_PROXY
 from speaker.steering.loading.support import avoidance_obstacle
 from tests.support.lbctl.sites import RECOMMENDED, SiteBuilder
-from tests.support.lbctl.statuses import UP
+from tests.support.lbctl.statuses import DOWN, UP
 
 REDIRECTS = "Pod IPs and cluster IPs can be redirected"
 NO_CONFIGZ = "kube-proxy does not show its settings"
@@ -135,3 +135,26 @@ def test_an_unavailable_feature_leaves_the_exit_status_at_0(changes):
     assert doctors_warnings(facts)
     assert status.render(facts, "text") == 0
     assert doctor.render(facts, "text", before=False) == 0
+
+
+def an_installation(*, has_session=True, **changes):
+    site = SiteBuilder(3)
+    site.statuses = a_site(**changes).statuses
+    for report in site.statuses.values():
+        report["bgp"] = {"peers": {"router": UP if has_session else DOWN}}
+    return site.facts()
+
+
+def test_waiting_for_a_feature_does_not_change_the_exit_status():
+    beside_cilium = an_installation(links=["cilium_host"])
+    failing = an_installation(links=["cilium_host"], has_session=False)
+    assert status.render(failing, "json") == 1
+    assert status.choose_settled([failing, beside_cilium, failing]) is beside_cilium
+    assert status.choose_settled([failing]) is failing
+
+
+def test_the_wait_ends_when_all_features_work():
+    working = an_installation()
+    samples = iter([an_installation(cluster_ip_problem=NO_CONFIGZ), working, an_installation()])
+    assert status.choose_settled(samples) is working
+    assert len(list(samples)) == 1
