@@ -19,7 +19,7 @@ from lbctl.client_probe.request_verdict import judge
 from lbctl.client_probe.verdict import Verdict
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
-from tests.unit.lbctl.routes.sites import HOST, NODE_IP, front, ingress, matching_header, policy, site
+from tests.unit.lbctl.routes.sites import HOST, NODE_IP, front, ingress, ingress_route, matching_header, policy, site, traefik
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
@@ -184,3 +184,11 @@ def test_an_allow_list_behind_cluster_is_named_after_a_403(middleware, traffic_p
     survey = replace(survey, middlewares=frozenset({"default/office"}), allow_lists=frozenset({"default/office"}))
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=False)
     assert any(warning.code == "LB078" for warning in verdict.warnings) == is_named
+
+
+def test_an_ingress_routes_allow_list_is_named_too():
+    route = ingress_route(rule={"middlewares": [{"name": "office"}]})
+    survey, facts = site("http://wiki.example.net", route, traefik("--providers.kubernetescrd"))
+    survey = replace(survey, middlewares=frozenset({"default/office"}), allow_lists=frozenset({"default/office"}))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=403), survey, follow(survey, facts), made_up=False)
+    assert "LB078" in [warning.code for warning in verdict.warnings]
