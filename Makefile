@@ -1,6 +1,6 @@
 # Entry points for users and CI. The logic is in the modules that they call.
 .PHONY: help help-all demo demo-bgp lab cluster deploy down clean bench compare generate docs parity image release
-.PHONY: simulate loss-budget test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-versions
+.PHONY: simulate loss-budget test-quick test test-system test-all test-long test-lowest test-oldest test-nftables test-kube-router test-versions
 .PHONY: test-code test-units test-parts test-lab test-kernel test-cluster test-helm compare-apiserver
 
 PYTHON := .venv/bin/python
@@ -53,7 +53,7 @@ $(SET_UP):
 	@sh tools/set-up.sh $(PYTHON_LIST) $(PACKAGES)
 	@sh tools/restore-owner.sh
 	@$(if $(filter set-up-core,$@),$(PYTHON) -m lab.cluster.binaries --lab)
-	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries)
+	@$(if $(filter %-tests,$@),$(PYTHON) -m lab.cluster.binaries && $(PYTHON) -m lab.cluster.cni_build)
 	@$(if $(filter set-up-tests,$@),$(PYTHON) -m tests.support.guest_image)
 
 # `make help` lists the targets whose description follows two hash signs. `make help-all` adds those with three.
@@ -71,9 +71,9 @@ demo-bgp: set-up-demo-bgp  ## the same over BGP, through two routers; KEEP=1 lea
 lab: set-up  ## bring the lab up and leave it up
 	@$(PYTHON) -m lab up
 
-cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed, until `make down`; KUBERNETES=1.29.4, PROXY_MODE=nftables, NODES=2, STACKED=1
+cluster: set-up-cluster  ## Kubernetes with containers, and metallb-py installed, until `make down`; CNI=flannel or kube-router, KUBERNETES=1.29.4, PROXY_MODE=nftables, NODES=2, STACKED=1
 	@$(PYTHON) -m lab.cluster up $(if $(KUBERNETES),--kubernetes=$(KUBERNETES)) $(if $(PROXY_MODE),--proxy-mode=$(PROXY_MODE)) \
-		$(if $(NODES),--nodes=$(NODES)) $(if $(STACKED),--stacked)
+		$(if $(CNI),--cni=$(CNI)) $(if $(NODES),--nodes=$(NODES)) $(if $(STACKED),--stacked)
 
 deploy: set-up-python  ## install or upgrade in the current kubectl context; REGISTRY=… or NODES="HOST …", POOL=FIRST-LAST, INGRESS=1
 	@exec $(PYTHON) -m tools.deploy --registry="$$REGISTRY" --nodes="$$NODES" --pool="$$POOL" --ingress="$$INGRESS" \
@@ -105,8 +105,8 @@ simulate: set-up-python  ### fresh stories in the simulated cluster, on all core
 loss-budget: set-up-python  ### compare the losses of a fixed set of simulated stories with their baseline; needs no root
 	@$(PYTHON) -m tests.simulation.cluster budget
 
-test-all: set-up-tests  ## everything, in more than three hours: the real cluster with the oldest Kubernetes and with nftables, then test-long, loss-budget and test-lowest
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-long loss-budget test-lowest
+test-all: set-up-tests  ## everything, in more than three hours: the real cluster with the oldest Kubernetes, with nftables and with kube-router, then test-long, loss-budget and test-lowest
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SET_UP_DONE) test-oldest test-nftables test-kube-router test-long loss-budget test-lowest
 
 test-long: set-up-tests  ### test and test-system with the long tests, the upgrades and, where Go is installed, MetalLB's own programs
 	@METALLB_LONG_TESTS=1 $(PYTHON) -m tests.support.programs
@@ -122,6 +122,9 @@ test-oldest: set-up-cluster-tests  ### test-cluster and the upgrades, with the o
 
 test-nftables: set-up-cluster-tests  ### the same with the newest, and kube-proxy in nftables mode
 	@$(PYTHON) -m lab.cluster.version_matrix --only=newest-nftables
+
+test-kube-router: set-up-cluster-tests  ### test-cluster with kube-router as the Pod network, instead of flannel
+	@METALLB_CNI=kube-router METALLB_REQUIRE_CLUSTER=1 $(PYTHON) -m pytest --maxfail=3 tests/cluster
 
 # Labs and clusters are timing-sensitive, so they get a higher priority than the CPU-bound jobs beside them.
 core-lab: set-up-core
@@ -161,7 +164,7 @@ test-lab: set-up-tests  ### the tests in network namespaces
 test-kernel: set-up-tests  ### those of test-lab that may need the guest kernel
 	@$(PYTHON) -m pytest -m kernel $(IN_THE_LAB)
 
-test-cluster: set-up-cluster-tests  ### on the real cluster; every failure costs a new cluster, so it gives up after three
+test-cluster: set-up-cluster-tests  ### on the real cluster with flannel; every failure costs a new cluster, so it gives up after three
 	@$(PYTHON) -m pytest --maxfail=3 tests/cluster
 
 test-helm: set-up-cluster-tests  ### those of test-cluster that upgrade a Helm release

@@ -40,6 +40,7 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     network: str
     containers: bool = False
     """Whether Pods run in containerd rather than as plain processes."""
+    cni: str = "bridge"
 
 
 @dataclass(frozen=True, slots=True)

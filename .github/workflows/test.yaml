@@ -14,7 +14,7 @@ jobs:
       matrix:
         target: [lint, core-units, core-parts, core-lab, system-code, system-lab, system-kernel, system-cluster]
     runs-on: ubuntu-24.04  # Not in a container: the tests create namespaces and cgroups.
-    timeout-minutes: 45
+    timeout-minutes: 60
     steps:
     - uses: actions/checkout@v6
       with: {fetch-depth: 0, persist-credentials: false}  # Earlier releases are built from the history.

@@ -10,6 +10,7 @@ from lab import paths
 from lab.cluster import binaries
 from lab.cluster.supervisor import Options, Supervisor
 from lab.network import topology
+from lab.network.topology import Cni
 from lab.paths import LAB_COMMAND, LabError, Paths
 from lab.supervision.guardian import guarded
 from lab.supervision.lifecycle import PrerequisiteError
@@ -30,6 +31,7 @@ def main() -> int:
     parser.add_argument("--kubernetes", default=binaries.KUBERNETES, metavar="VERSION", help="default: %(default)s")
     parser.add_argument("--proxy-mode", choices=handle.PROXY_MODES, default="iptables", help="default: %(default)s")
     parser.add_argument("--nodes", type=int, choices=range(1, 10), default=3, metavar="N", help="1 to 9; default: %(default)s")
+    parser.add_argument("--cni", choices=[cni.value for cni in Cni], default=Cni.BRIDGE, help="default: %(default)s")
     parser.add_argument("--stacked", action="store_true", help="run etcd and a control plane on every node")
     parser.add_argument("--no-install", action="store_true", help="load the image, but do not apply the manifests")
     parser.add_argument("--owner", type=int, default=0, metavar="PID", help="remove the cluster when this process exits")
@@ -50,6 +52,7 @@ def _up(where: Paths, options: argparse.Namespace) -> int:
         nodes=options.nodes,
         stacked=options.stacked,
         owner=options.owner,
+        cni=Cni(options.cni),
     )
     if not options.no_install:
         cluster.install()
@@ -65,7 +68,8 @@ def _up(where: Paths, options: argparse.Namespace) -> int:
 
 
 def _supervise(where: Paths, options: argparse.Namespace) -> int:
-    plan, programs = topology.plan(topology.lab_id(where.root), nodes=options.nodes), binaries.install(options.kubernetes)
+    plan = topology.plan(topology.lab_id(where.root), nodes=options.nodes, cni=Cni(options.cni))
+    programs = binaries.install(options.kubernetes)
     kind = Options(
         binaries=programs, proxy_mode=options.proxy_mode, containers=True, stacked=options.stacked, owner=options.owner
     )

@@ -1,4 +1,4 @@
-"""Provides etcd, Kubernetes, Helm and Traefik: from the directory in KUBEBUILDER_ASSETS, or else from conda-forge.
+"""Provides etcd, Kubernetes, Helm, Traefik, CoreDNS and Go: from the directory in KUBEBUILDER_ASSETS, or else from conda-forge.
 
 Downloads are cached outside the checkout. `python -m lab.cluster.binaries` makes all of them in advance, or with `--lab`
 only the lab's. After changing a version here, run `python -m lab.cluster.update_pins`, which writes the checksums to pins.txt.
@@ -23,7 +23,7 @@ from lab.paths import PrerequisiteError
 
 KUBERNETES: Final = "1.34.3"
 OLDEST_KUBERNETES: Final = "1.29.4"
-OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1"}
+OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1", "coredns": "1.8.4", "go": "1.26.3"}
 PACKAGES: Final = {
     "etcd": ("etcd",),
     "kubernetes-server": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
@@ -31,6 +31,7 @@ PACKAGES: Final = {
     "kubernetes-client": ("kubectl",),
     "kubernetes-helm": ("helm",),
     "traefik": ("traefik",),
+    "coredns": ("coredns",),
 }
 
 API_SERVER: Final = ("etcd", "kube-apiserver")
@@ -81,6 +82,19 @@ def install(
 def traefik() -> Path:
     """Return the program of the ingress controller; raises like install()."""
     return install(programs=("traefik",)) / "traefik"
+
+
+def coredns() -> Path:
+    """Return the program of the cluster DNS; raises like install()."""
+    return install(programs=("coredns",)) / "coredns"
+
+
+def go() -> Path:
+    """Return the go command, inside its toolchain; raises like install()."""
+    try:
+        return CONDA_FORGE.files("go", OTHER_VERSIONS["go"]) / "go" / "bin" / "go"
+    except (DownloadError, OSError) as error:
+        raise PrerequisiteError(f"cannot download Go: {error}") from error
 
 
 def kubeadm() -> Path:

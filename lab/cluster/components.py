@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from lab.clients.kubeconfig import write_kubeconfig
-from lab.cluster import control_plane
+from lab.cluster import cni, control_plane
 from lab.cluster.host import Host
-from lab.network.netns import POD_BRIDGE
 from lab.network.topology import (
     API_PORT,
     IMITATED_MODES,
@@ -24,12 +23,13 @@ from lab.network.topology import (
     POD_NETWORK,
     POD_NETWORK6,
     SERVICE_NETWORK,
+    Cni,
     Machine,
     Node,
     Topology,
 )
 
-CNI_PLUGINS: Final = "/usr/lib/cni"
+CNI_PLUGINS: Final = cni.DEBIAN_PLUGINS
 PAUSE_IMAGE: Final = "localhost/pause:1"
 _CONTAINERD_SOCKET: Final = "/run/containerd/containerd.sock"
 _CONTAINERD: Final = f"""
@@ -40,7 +40,7 @@ sandbox_image = "{PAUSE_IMAGE}"
 restrict_oom_score_adj = true
 disable_apparmor = true
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{CNI_PLUGINS}"
+bin_dir = "/run/disk/{cni.PLUGINS}"
 conf_dir = "/run/disk/cni"
 """
 
@@ -100,7 +100,12 @@ def configure(
         add_client(host, [*_PROXY, *gates, f"--proxy-mode={NFTABLES if proxy_mode in IMITATED_MODES else proxy_mode}"])
         if not containers:
             continue
-        configure_containerd(host, node)
+        configure_containerd(host, node, topology.cni)
+        if topology.cni is not Cni.BRIDGE:
+            (host.disk / cni.DAEMONS).mkdir()
+            write_kubeconfig(host.disk / cni.DAEMONS, server(host), ca, add_user("cni", "system:masters"))
+            for name, script in cni.install_daemons(host.disk, node, topology.cni).items():
+                _write(host.disk / "services" / name, script)
         _write(host.disk / "kubelet.json", json.dumps(_kubelet(host, minor)))
         _add_service(host, ["containerd", "--config=containerd.toml"])
         kubelet = ["kubelet", "--config=kubelet.json", f"--node-ip={node.ip},{node.ip6}"]
@@ -108,10 +113,10 @@ def configure(
     return ca, add_user("admin", "system:masters")
 
 
-def configure_containerd(host: Host, node: Node) -> None:
+def configure_containerd(host: Host, node: Node, pod_network: Cni = Cni.BRIDGE) -> None:
     """Write containerd.toml, and the configuration of the CNI plugins."""
     _write(host.disk / "containerd.toml", _CONTAINERD)
-    _write(host.disk / "cni" / "pods.conflist", json.dumps(_cni(node)))
+    cni.configure_plugins(host.disk, node, pod_network)
 
 
 def _apiserver(address: str) -> list[str]:
@@ -133,18 +138,6 @@ _PROXY: Final = (
     f"--cluster-cidr={POD_NETWORK},{POD_NETWORK6}",
     "--conntrack-max-per-core=0",  # The limit belongs to the whole host.
 )
-
-
-def _cni(node: Node) -> object:
-    ipam = {
-        "type": "host-local",
-        "dataDir": "/run/cni-ipam",
-        "ranges": [[{"subnet": str(subnet)}] for subnet in (node.pod_network, node.pod_network6)],
-        "routes": [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}],
-    }
-    bridge = {"type": "bridge", "bridge": POD_BRIDGE, "isGateway": True, "hairpinMode": True, "ipam": ipam}
-    portmap = {"type": "portmap", "capabilities": {"portMappings": True}}
-    return {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge, portmap]}
 
 
 def _kubelet(host: Host, minor: int) -> object:

@@ -97,20 +97,34 @@ class Channel:
             DownloadError: the package could not be had.
             OSError: the cache cannot be written.
         """
-        pin = self.pinned(package, version)
 
         def fill(folder: Path) -> None:
-            if pin is None:
-                _say(f"download: {package} {version} has no pin for {self.subdir}; its checksum comes from the channel's index")
-            archive = pin or self.newest(package, version)
             scratch = folder / "scratch"
             scratch.mkdir()
-            file = scratch / Path(archive.path).name
-            _download(f"{self.url}/{archive.path}", archive.sha256, file, f"{package} {version}")
-            _unpack(file, names, folder)
+            self._fetch(package, version, scratch)
+            _move_programs(names, scratch / "bin", folder)
             shutil.rmtree(scratch)
 
-        return made_once(self.cache / f"{package}-{version}-{pin.sha256[:12] if pin else self.subdir}", fill)
+        return made_once(self._folder(package, version), fill)
+
+    def files(self, package: str, version: str) -> Path:
+        """Return a directory with all files of the package; raises like programs()."""
+        return made_once(self._folder(package, version), lambda folder: self._fetch(package, version, folder))
+
+    def _folder(self, package: str, version: str) -> Path:
+        pin = self.pinned(package, version)
+        return self.cache / f"{package}-{version}-{pin.sha256[:12] if pin else self.subdir}"
+
+    def _fetch(self, package: str, version: str, folder: Path) -> None:
+        """Download the package, and unpack it into the folder."""
+        archive = self.pinned(package, version)
+        if archive is None:
+            _say(f"download: {package} {version} has no pin for {self.subdir}; its checksum comes from the channel's index")
+            archive = self.newest(package, version)
+        file = folder / Path(archive.path).name
+        _download(f"{self.url}/{archive.path}", archive.sha256, file, f"{package} {version}")
+        _unpack(file)
+        file.unlink()
 
 
 def made_once(folder: Path, fill: Callable[[Path], None]) -> Path:
@@ -159,15 +173,18 @@ def _download(url: str, sha256: str, file: Path, what: str) -> None:
         raise DownloadError(f"{url} has the wrong checksum: SHA-256 {digest.hexdigest()} instead of {sha256}")
 
 
-def _unpack(archive: Path, names: Collection[str], folder: Path) -> None:
+def _unpack(archive: Path) -> None:
     from rattler.package_streaming import extract  # noqa: PLC0415 - A warm cache does not need it.
 
     try:
         extract(str(archive), str(archive.parent))  # type: ignore[arg-type] # It rejects the Path that it declares.
     except Exception as error:  # rattler's exceptions have no common base class.
         raise DownloadError(f"cannot unpack {archive.name}: {error}") from error
+
+
+def _move_programs(names: Collection[str], source: Path, folder: Path) -> None:
     for name in names:
-        program = (archive.parent / "bin" / name).rename(folder / name)
+        program = (source / name).rename(folder / name)
         with program.open("rb") as file:
             os.fsync(file.fileno())  # After a power cut, the cache must not hold an empty program.
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from lab.cluster import binaries, images
+from lab.cluster import binaries, cni_build, images
+from lab.network.topology import Cni
 
 
 def for_api_server() -> None:
@@ -20,3 +21,11 @@ def for_cluster(version: str = binaries.KUBERNETES) -> None:
     binaries.install(version)
     images.base_layers()
     binaries.traefik()
+    binaries.coredns()
+
+
+def for_cni(cni: Cni) -> None:
+    """Download and build what a cluster with this Pod network needs besides."""
+    if cni is not Cni.BRIDGE:
+        binaries.coredns()
+        cni_build.programs()

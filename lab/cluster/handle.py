@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from lab.clients.kubectl import COMMAND_TIMEOUT_S, CommandError
-from lab.cluster import binaries, images, preflight
+from lab.cluster import binaries, downloads, images, preflight
 from lab.cluster.base_handle import Handle
 from lab.cluster.host import Service
-from lab.network.topology import CLIENT, KUBERNETES_SERVICE
+from lab.network.topology import CLIENT, KUBERNETES_SERVICE, Cni, Node
 from lab.paths import REPO_ROOT, LabError, Paths
 from lab.routers import fabric
 from lab.routers.model import Bfd, Kind
@@ -33,6 +33,7 @@ NAMESPACE: Final = "metallb-system"
 MANIFESTS: Final = REPO_ROOT / "manifests"
 WEB_MANIFEST: Final = Path(__file__).with_name("web.yaml")
 INGRESS_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
+DNS_MANIFEST: Final = Path(__file__).with_name("coredns.yaml")
 
 
 def up(
@@ -43,23 +44,27 @@ def up(
     nodes: int = 3,
     stacked: bool = False,
     owner: int = 0,
+    cni: Cni = Cni.BRIDGE,
 ) -> Cluster:
     """Start Kubernetes with the images loaded and nothing installed. It runs until down(), or until process `owner` exits.
 
-    The control plane has a host of its own, or if `stacked`, runs on every node.
+    The control plane has a host of its own, or if `stacked`, runs on every node. A real CNI comes with CoreDNS.
 
     Raises:
         PrerequisiteError: the host cannot download or run it.
         LabError: it did not come up; only its logs are left.
     """
     paths = Paths(state.resolve())
-    preflight.check(paths)
+    preflight.check(paths, cni)
     binaries.install(version)
+    downloads.for_cni(cni)
     archives = images.preloaded()
-    flags = [f"--kubernetes={version}", f"--proxy-mode={proxy_mode}", f"--nodes={nodes}", f"--owner={owner}"]
+    flags = [f"--kubernetes={version}", f"--proxy-mode={proxy_mode}", f"--nodes={nodes}", f"--owner={owner}", f"--cni={cni}"]
     lifecycle.start_supervisor(paths, "lab.cluster", [*flags, "--stacked"] if stacked else flags)
     try:
         cluster = Cluster(state)
+        if cni is not Cni.BRIDGE:
+            wait_for(lambda: cluster.apply(*map(_with_pod_cidrs, cluster.topology.nodes)), "the Nodes", retry=CommandError)
         cluster.wait_nodes()
         for archive in archives:
             cluster.load_image(archive)
@@ -67,10 +72,18 @@ def up(
         probe = ("curl", "-sS", "--noproxy", "*", "-m2", "--cacert", "/run/disk/ca.crt", f"https://{KUBERNETES_SERVICE}/livez")
         rules = f"kube-proxy's rules (logs: {paths.logs})"
         wait_for(lambda: cluster.run(cluster.nodes[0], *probe), rules, timeout_s=60, retry=CommandError)
+        if cni is not Cni.BRIDGE:
+            cluster.deploy_dns()
     except BaseException:
         lifecycle.down(paths)
         raise
     return cluster
+
+
+def _with_pod_cidrs(node: Node) -> dict[str, Any]:
+    """Return a Node with the topology's Pod CIDRs. kube-controller-manager would allocate them in the order of registration."""
+    spec = {"podCIDR": str(node.pod_network), "podCIDRs": [str(node.pod_network), str(node.pod_network6)]}
+    return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name}, "spec": spec}
 
 
 @contextlib.contextmanager
@@ -171,6 +184,12 @@ class Cluster(Handle):
             binaries.link(program, self.hosts[node].disk / program.name)
         self.apply(self._one_replica_per_node(INGRESS_MANIFEST))
         self.wait_installed("default")
+
+    def deploy_dns(self) -> None:
+        """Apply coredns.yaml, and wait for its Pods."""
+        self.load_image(images.from_host(images.DNS, [str(binaries.coredns())], ["coredns"]))
+        self.apply(self._one_replica_per_node(DNS_MANIFEST))
+        self.wait_installed("kube-system")
 
     def _one_replica_per_node(self, manifest: Path) -> str:
         return manifest.read_text(encoding="utf-8").replace("replicas: 3", f"replicas: {len(self.nodes)}")

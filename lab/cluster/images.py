@@ -28,6 +28,7 @@ from tools.release.product import ROOT, product
 
 WEB: Final = WEB_IMAGE
 """nginx on port 80; it answers `POD NODE from IP:PORT`, where NODE is the environment variable. It also has sh and sleep."""
+DNS: Final = "localhost/coredns:1"
 
 _ARCHITECTURE: Final = "arm64" if platform.machine() == "aarch64" else "amd64"
 _WEB_SCRIPT: Final = r"""

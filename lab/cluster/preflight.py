@@ -7,7 +7,7 @@ import tempfile
 from typing import Final
 
 from lab.cluster.components import CNI_PLUGINS
-from lab.network.topology import lab_id
+from lab.network.topology import Cni, lab_id
 from lab.paths import Paths
 from lab.runtime import cgroups
 from lab.runtime.processes import BASE_PATH
@@ -27,9 +27,13 @@ _PROBES: Final = {
     "NAT with iptables": "iptables -t nat -A POSTROUTING -m statistic --mode random --probability 0.5 -j MASQUERADE",
     "access to /dev/kmsg": ": < /dev/kmsg",
 }
+_CNI_PROBES: Final = {
+    "ipset, for kube-router; apt-get install ipset": "ipset create probe hash:ip",
+    "the kernel module vxlan, for flannel": "ip link add probe type vxlan id 1 dstport 8472",
+}
 
 
-def check(paths: Paths) -> None:
+def check(paths: Paths, cni: Cni = Cni.BRIDGE) -> None:
     """Raise PrerequisiteError if a cluster cannot run in this state directory."""
     identity = lab_id(paths.root)
     lifecycle.check_host(identity)
@@ -42,7 +46,8 @@ def check(paths: Paths) -> None:
         cgroups.remove(f"{identity}-probe")
     paths.root.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=paths.root) as scratch:
-        for need, script in _PROBES.items():
+        probes = _PROBES if cni is Cni.BRIDGE else _PROBES | _CNI_PROBES
+        for need, script in probes.items():
             command = ["unshare", "--mount", "--net", "sh", "-ec", script]
             done = subprocess.run(command, cwd=scratch, env={"PATH": BASE_PATH}, capture_output=True, text=True, check=False)
             if done.returncode:

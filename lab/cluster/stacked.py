@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from enum import Enum
@@ -60,7 +61,7 @@ def placements(cluster: Cluster, role: Role) -> Iterator[Placement]:
     if role is Role.LEADER:
         yield Placement(victim=leader, announcer=leader)
         return
-    watched = {node: _watched_by(cluster, ip) for node, ip in pod_ips(cluster, "ingress").items()}
+    watched = {node: _watched_by(cluster, node, ip) for node, ip in pod_ips(cluster, "ingress").items()}
     for victim, announcer in permutations(watched, 2):
         actual = Role.WATCHED if victim in watched[announcer] else Role.NEITHER
         if victim != leader and actual is role:
@@ -91,10 +92,20 @@ def traefik_servers(cluster: Cluster, node: str, traefik_ip: str) -> set[str]:
     return {str(urlsplit(server["url"]).hostname) for server in servers}
 
 
-def _watched_by(cluster: Cluster, pod_ip: str) -> set[str]:
-    """Return the nodes whose API server has a connection from a Pod. The Pod's end would also show one that hangs."""
-    sockets = ("ss", "--tcp", "--numeric", "--no-header", "state", "established", f"sport = :{API_PORT} and dst {pod_ip}")
-    return {node for node in cluster.nodes if cluster.run(node, *sockets).strip()}
+def _watched_by(cluster: Cluster, node: str, pod_ip: str) -> set[str]:
+    """Return the nodes whose API server has a connection from a Pod. The Pod's end would also show one that hangs.
+
+    A real CNI masquerades these connections, so the conntrack entries of the Pod's node say how the API servers see them.
+    """
+    flows = cluster.run(node, "conntrack", "--dump", "--proto=tcp", f"--orig-src={pod_ip}", f"--reply-port-src={API_PORT}")
+    clients = {f"{ip}:{port}" for ip, port in re.findall(rf"dst=(\S+) sport={API_PORT} dport=(\d+)", flows)}
+    sockets = ("ss", "--tcp", "--numeric", "--no-header", "state", "established", f"sport = :{API_PORT}")
+
+    def has_client(server: str) -> bool:
+        listed = cluster.run(server, *sockets).replace("[::ffff:", "").replace("]", "")
+        return not clients.isdisjoint(listed.split())
+
+    return set(filter(has_client, cluster.nodes))
 
 
 def _all_up_to_date(cluster: Cluster) -> bool:
@@ -106,4 +117,4 @@ def _all_up_to_date(cluster: Cluster) -> bool:
     servers = {*backends.values(), *pod_ips(cluster, "frontend").values()}
     if any(traefik_servers(cluster, node, ip) != servers for node, ip in traefiks.items()):
         return False
-    return all(_watched_by(cluster, ip) for ip in traefiks.values())
+    return all(_watched_by(cluster, node, ip) for node, ip in traefiks.items())

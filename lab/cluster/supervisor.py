@@ -224,6 +224,7 @@ class Supervisor:
             nodes=len(self._topology.nodes),
             network=str(self._topology.network),
             containers=self._options.containers,
+            cni=self._topology.cni,
         )
         self._paths.state.write_bytes(msgspec.json.encode(state))
 

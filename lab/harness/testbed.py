@@ -20,7 +20,7 @@ from lab.clients.kubectl import custom_resource
 from lab.cluster import frr, images, stacked
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.cluster.stacked import Placement, Role
-from lab.harness import two_tiers, workloads
+from lab.harness import policies, two_tiers, workloads
 from lab.harness.client import Client, Traffic, clean_for_s
 from lab.harness.site import Site, apply_manifests, load_balancer, usual_owner
 from lab.harness.traffic import Protocol
@@ -148,6 +148,7 @@ class Testbed(Site):
         super().__init__(cluster.paths)
         self.cluster = cluster
         self.role = role
+        self.has_policies = False
         self.placement = Placement(victim="", announcer="")
         self.ips: dict[str, str] = {}
         self._targets = {name: TARGETS[name] for name in targets}
@@ -179,6 +180,11 @@ class Testbed(Site):
             for name, target in self._targets.items():
                 self.ips[name] = self._free_ip(target, taken | set(self.ips.values()))
             self.cluster.apply(*(_service(name, ip) for name, ip in self.ips.items()))
+
+    def deny_by_default(self) -> None:
+        """Apply NetworkPolicies that allow only what the layer 2 targets need."""
+        self.cluster.apply(*policies.default_deny(UDP_PORT))
+        self.has_policies = True
 
     def _find_placement(self) -> Placement:
         if self.role:

@@ -1,6 +1,6 @@
 """A site with two tiers: Traefik, then frontend.py, which finds the backend of lab/cluster/ingress.yaml in DNS and calls its cluster IP.
 
-Every node has a Pod of each, and of the DNS server, which is dnsmasq.
+Every node has a Pod of each, and of CoreDNS.
 """
 
 from __future__ import annotations
@@ -11,25 +11,22 @@ from typing import Any, Final
 from lab.cluster import images
 from lab.cluster.handle import Cluster
 from lab.harness import frontend, workloads
-from lab.network.topology import SERVICE_NETWORK
+from lab.network.topology import SERVICE_NETWORK, Cni
 from tools.release.product import product
 
 ENTRY_PORT: Final = 8000
 """Traefik's port for this site."""
-DNS_IMAGE: Final = "localhost/dnsmasq:1"
+DNS_IMAGE: Final = images.DNS
 CLUSTER_DNS: Final = str(SERVICE_NETWORK[10])
 """The name server that the kubelets give their Pods."""
 
 
 def deploy(cluster: Cluster) -> None:
     """Add the site to a cluster that has Traefik, and wait for its Pods."""
-    cluster.load_image(images.from_host(DNS_IMAGE, ["dnsmasq"], []))
-    record = f"--host-record={frontend.SECOND_TIER},{cluster.get('service/backend')['spec']['clusterIP']}"
-    dnsmasq = ["dnsmasq", "--no-daemon", "--user=root", "--no-resolv", "--no-hosts", record]
+    if cluster.topology.cni is Cni.BRIDGE:
+        cluster.deploy_dns()
     program = Path(frontend.__file__).read_text(encoding="utf-8")
     cluster.apply(
-        _daemon_set("cluster-dns", DNS_IMAGE, dnsmasq, port=53),
-        _service("cluster-dns", clusterIP=CLUSTER_DNS, ports=[{"port": 53, "protocol": "UDP"}]),
         _daemon_set("frontend", product().image, ["python3", "-IS", "-c", program], port=80),
         _service("frontend", ports=[{"port": 80}]),
         _ingress(),

@@ -24,6 +24,7 @@ from lab.network.topology import (
     SERVICE_NETWORK6,
     SWITCH,
     SWITCH_TAP,
+    Cni,
     Machine,
     Node,
     Topology,
@@ -110,7 +111,7 @@ async def build(topology: Topology) -> None:
 
 
 async def _connect(topology: Topology, machine: Machine) -> None:
-    """Configure a host's addresses and routes, and a node's Pod bridge."""
+    """Configure a host's addresses and routes, and unless a real CNI does it, a node's Pod network."""
     async with namespaces.netlink(topology.netns(machine.name)) as route:
         await _link_up(route, "lo")
         link = await _index(route, NODE_LINK)
@@ -126,21 +127,31 @@ async def _connect(topology: Topology, machine: Machine) -> None:
             ):
                 await route.route("add", dst=every, multipath=[{"gateway": str(gateway)} for gateway in gateways])
             return
-        for node in topology.nodes:
-            if node is not machine:
-                await route.route("add", dst=str(node.pod_network), gateway=str(node.ip))
-                await route.route("add", dst=str(node.pod_network6), gateway=str(node.ip6))
-        if isinstance(machine, Node):
-            # The Service rules rewrite the destination, but the kernel looks for a route before they see a local packet.
-            await route.route("add", dst=str(SERVICE_NETWORK), oif=link, scope="link")
-            await route.route("add", dst=str(SERVICE_NETWORK6), oif=link)
-            # A fixed MAC address: a bridge without one takes the lowest of its ports. When a Pod came or went, other Pods would
-            # send to an address that no longer exists until their neighbour entries timed out.
-            await route.link("add", ifname=POD_BRIDGE, kind="bridge", address=f"0a{machine.mac[2:]}")
-            bridge = await _index(route, POD_BRIDGE)
-            await _add_address(route, bridge, IPv4Interface((machine.pod_gateway, machine.pod_network.prefixlen)))
-            await _add_address(route, bridge, IPv6Interface((machine.pod_gateway6, machine.pod_network6.prefixlen)))
-            await route.link("set", index=bridge, state="up")
+        if not isinstance(machine, Node):
+            await _route_to_pods(route, topology.nodes)
+            return
+        # The Service rules rewrite the destination, but the kernel looks for a route before they see a local packet.
+        await route.route("add", dst=str(SERVICE_NETWORK), oif=link, scope="link")
+        await route.route("add", dst=str(SERVICE_NETWORK6), oif=link)
+        if topology.cni is Cni.BRIDGE:
+            await _route_to_pods(route, [node for node in topology.nodes if node is not machine])
+            await _add_pod_bridge(route, machine)
+
+
+async def _route_to_pods(route: Any, nodes: Sequence[Node]) -> None:
+    for node in nodes:
+        await route.route("add", dst=str(node.pod_network), gateway=str(node.ip))
+        await route.route("add", dst=str(node.pod_network6), gateway=str(node.ip6))
+
+
+async def _add_pod_bridge(route: Any, node: Node) -> None:
+    # A fixed MAC address: a bridge without one takes the lowest of its ports. When a Pod came or went, other Pods would
+    # send to an address that no longer exists until their neighbour entries timed out.
+    await route.link("add", ifname=POD_BRIDGE, kind="bridge", address=f"0a{node.mac[2:]}")
+    bridge = await _index(route, POD_BRIDGE)
+    await _add_address(route, bridge, IPv4Interface((node.pod_gateway, node.pod_network.prefixlen)))
+    await _add_address(route, bridge, IPv6Interface((node.pod_gateway6, node.pod_network6.prefixlen)))
+    await route.link("set", index=bridge, state="up")
 
 
 async def reset(topology: Topology, node: Node) -> None:

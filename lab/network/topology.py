@@ -16,6 +16,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path
 from typing import Final
@@ -66,6 +67,17 @@ SWITCH_TAP: Final = "late-"
 """Name prefix of the switch-side tap, which is the host's switch port while the link is delayed."""
 SECOND_PORT: Final = "second-"
 """Name prefix of a host's switch port on a second network, where a test has built one. Cuts and losses apply to it too."""
+
+
+class Cni(StrEnum):
+    """What connects the Pods of different nodes."""
+
+    BRIDGE = "bridge"
+    """The lab itself, with a bridge on each node and static routes. Nothing enforces NetworkPolicies."""
+    FLANNEL = "flannel"
+    """flannel with VXLAN, and kube-router's NetworkPolicy controller, as in k3s."""
+    KUBE_ROUTER = "kube-router"
+    """kube-router alone, with BGP between the nodes, beside kube-proxy, as in k0s."""
 
 
 class TopologyError(ValueError):
@@ -134,6 +146,7 @@ class Topology:
     client: Machine
     routers: tuple[Machine, ...]
     nodes: tuple[Node, ...]
+    cni: Cni = Cni.BRIDGE
 
     @property
     def machines(self) -> tuple[Machine, ...]:
@@ -169,13 +182,14 @@ def lab_id(state_dir: Path) -> str:
     return "lab" + hashlib.sha256(str(state_dir.resolve()).encode()).hexdigest()[:6]
 
 
-def plan(identity: str, *, nodes: int = 3, network: IPv4Network | None = None) -> Topology:
+def plan(identity: str, *, nodes: int = 3, network: IPv4Network | None = None, cni: Cni = Cni.BRIDGE) -> Topology:
     """Return the lab with this many nodes.
 
     Args:
         identity: from lab_id().
         nodes: 1 to 200.
         network: the network of the switch; by default 192.168.20.0/24, or a /22 when that is too small.
+        cni: the Pod network. Only a cluster with containers can have a real one.
 
     Raises:
         TopologyError: too many nodes, or a network that cannot hold them or that overlaps with the Pods' or Services'.
@@ -210,4 +224,5 @@ def plan(identity: str, *, nodes: int = 3, network: IPv4Network | None = None) -
             Node(f"n{index + 1}", *interfaces(first + index), *networks)
             for index, networks in zip(range(nodes), pod_networks, strict=False)
         ),
+        cni=cni,
     )

@@ -186,4 +186,5 @@ def running_topology(paths: Paths) -> Topology:
     state = paths.read_state()
     if state is None or not _is_locked(paths):
         raise LabError(f"no lab is up in {paths.root}; start one with: {LAB_COMMAND} up")
-    return topology.plan(topology.lab_id(paths.root), nodes=state.nodes, network=IPv4Network(state.network))
+    network = IPv4Network(state.network)
+    return topology.plan(topology.lab_id(paths.root), nodes=state.nodes, network=network, cni=topology.Cni(state.cni))

@@ -8,6 +8,7 @@ Pod starts on its node.
 """
 
 import os
+from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from lab.harness.site import apply_manifests
 from lab.supervision import cleanup
 from tests.cluster import existing_cluster
 from tests.cluster.speakers import logs
-from tests.support.downloads import KUBERNETES, PROXY_MODE
+from tests.support.downloads import CNI, KUBERNETES, PROXY_MODE
 from tests.support.installs.manifests import RECOMMENDED
 from tests.support.isolation import host_network
 from tests.support.programs import skip_if_missing
@@ -115,6 +116,7 @@ class SharedCluster:
                     version=KUBERNETES,
                     proxy_mode=PROXY_MODE,
                     owner=os.getpid(),
+                    cni=CNI,
                 )
         self._cluster.heal()
         self._cluster.set_routers()
@@ -167,6 +169,12 @@ def previous_release(empty_cluster: Cluster) -> images.Release:
     return release
 
 
+@pytest.fixture(autouse=True)
+def _record_bridge_network(request: pytest.FixtureRequest) -> None:
+    if marker := request.node.get_closest_marker("bridge_network"):
+        request.node.user_properties.append((marker.name, marker.args[0]))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
@@ -187,6 +195,14 @@ def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
         return *last, "recommended" in components, not components, components
 
     items.sort(key=place)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Count the tests that ran without a real CNI, by reason."""
+    reports = terminalreporter.getreports("passed") + terminalreporter.getreports("failed")
+    reasons = Counter(value for report in reports for name, value in report.user_properties if name == "bridge_network")
+    for reason, count in reasons.items():
+        terminalreporter.write_line(f"{count} ran on the bridge network instead of {CNI}: {reason}")
 
 
 def _expanded(components: Iterable[str]) -> set[str]:

@@ -14,6 +14,10 @@ from tests.support.isolation import host_network
 from tests.support.marks import long
 from tests.support.programs import skip_if_missing
 
+pytestmark = pytest.mark.bridge_network(
+    "the lab's CNI daemons get their credentials from the lab's control plane, not kubeadm's"
+)
+
 VERSION_0_6 = "6623d3ac"
 
 

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from lab.clients.kubectl import CommandError
 from lab.cluster import handle
 from lab.cluster.handle import NAMESPACE, Cluster
@@ -32,6 +34,7 @@ def test_a_speaker_that_starts_before_the_cni_takes_no_ip_until_its_node_is_read
 
 
 @long
+@pytest.mark.bridge_network("the node changes its IP, and with one node, no packet would cross a real CNI")
 def test_a_single_node_announces_after_each_of_ten_boots_with_another_address(tmp_path: Path) -> None:
     """After some boots the kubelet starts the speaker with the Pod IP from before. Here it does after every one."""
     with skip_if_missing(), handle.running(tmp_path, nodes=1) as cluster:

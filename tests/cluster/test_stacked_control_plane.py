@@ -13,7 +13,7 @@ from lab.harness.site import apply_manifests
 from lab.harness.testbed import Testbed, address_pool
 from lab.waiting import wait_for
 from tests.cluster.speakers import marked
-from tests.support.downloads import KUBERNETES, PROXY_MODE
+from tests.support.downloads import CNI, KUBERNETES, PROXY_MODE
 from tests.support.programs import skip_if_missing
 
 TIMEOUT_S = 3
@@ -28,7 +28,7 @@ def bed(tmp_path_factory):
     state = tmp_path_factory.mktemp("stacked")
     with skip_if_missing():
         binaries.traefik()
-        cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, stacked=True, owner=os.getpid())
+        cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, stacked=True, owner=os.getpid(), cni=CNI)
     try:
         apply_manifests(cluster, "recommended")
         cluster.deploy_ingress()

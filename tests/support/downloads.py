@@ -10,6 +10,7 @@ from typing import Final
 import pytest
 
 from lab.cluster import binaries, downloads
+from lab.network.topology import Cni
 from tests.support import guest_image
 from tests.support.guest_kernel import RESULTS_VARIABLE, GuestTest
 from tests.support.needs import lacking
@@ -20,6 +21,7 @@ from tests.support.tiers import SYSTEM, tier_of, turned_off
 KUBERNETES: Final = os.environ.get("METALLB_KUBERNETES", binaries.KUBERNETES)
 """The version for tests/cluster."""
 PROXY_MODE: Final = os.environ.get("METALLB_PROXY_MODE", "iptables")
+CNI: Final = Cni(os.environ.get("METALLB_CNI", Cni.FLANNEL))
 USE_FIREWALLS: Final = ("test_node_profiles.py", "test_api_ip_profiles.py")
 
 
@@ -43,6 +45,7 @@ def needed_by(items: Sequence[pytest.Item]) -> Iterator[Callable[[], object]]:
         yield downloads.for_lab
     if any(test.nodeid.startswith("tests/cluster/") for test in tests):
         yield lambda: downloads.for_cluster(KUBERNETES)
+        yield lambda: downloads.for_cni(CNI)
         yield binaries.kubeadm
     if any(test.path.name == "test_leaving_ingress_nginx.py" for test in tests):
         yield binaries.traefik

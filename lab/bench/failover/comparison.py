@@ -1,7 +1,8 @@
 """The manual's comparison of both installs with MetalLB, in turns: `make compare`.
 
-Each turn has new clusters to itself. MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and
-`speaker`. The tables are written to comparison.md in the output directory, for docs/reference/figures.md.
+Each turn has new clusters with flannel to itself.
+MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and `speaker`.
+The tables are written to comparison.md in the output directory, for docs/reference/figures.md.
 """
 
 from __future__ import annotations
@@ -24,10 +25,12 @@ from lab.bench.support.outage.scenarios import INGRESS_VICTIMS, LAYOUTS, SCENARI
 from lab.bench.support.table import spread
 from lab.cluster import downloads
 from lab.harness.testbed import BFD_MS, DNS, TWO_TIERS
+from lab.network.topology import Cni
 from lab.paths import LabError
 
 DOWNLOAD: Final = downloads.for_cluster
 PROXY_MODE: Final = "iptables"
+CNI: Final = Cni.FLANNEL
 IDLE_PERCENT: Final = 15
 IDLE_WAIT_S: Final = 120
 
@@ -153,7 +156,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def prepare(_: argparse.Namespace) -> None:
-    """Find or build MetalLB's programs."""
+    """Find or build the programs of MetalLB and of the Pod network."""
+    downloads.for_cni(CNI)
     products.require([products.METALLB])
 
 
@@ -171,7 +175,7 @@ def run(options: argparse.Namespace) -> bool:
         count = mode.default_runs if options.runs is None else options.runs
         for number, product in turns(list(mode.columns), count):
             complete &= _take_turn(mode, product, number, saved)
-        print(tables(mode, runs.read(saved, PROXY_MODE)), flush=True)
+        print(tables(mode, runs.read(saved, PROXY_MODE, CNI)), flush=True)
         _write_report(options.output)
     return complete
 
@@ -185,7 +189,7 @@ def turns(names: Sequence[str], count: int) -> Iterator[tuple[int, str]]:
 
 def _take_turn(mode: Mode, product: str, number: int, saved: Path) -> bool:
     """Run the scenarios that a product lacks in this round; return whether that succeeded."""
-    done = runs.read(saved, PROXY_MODE)
+    done = runs.read(saved, PROXY_MODE, CNI)
     missing = [scenario for scenario in mode.scenarios if len(mode.runs_of(done, product, scenario)) <= number]
     complete = True
     for layout in LAYOUTS:
@@ -199,7 +203,7 @@ def _run_on_new_cluster(mode: Mode, product: str, scenarios: list[str], saved: P
     layout = SCENARIOS[scenarios[0]].layout
     targets = {row.target for row in mode.rows if SCENARIOS[row.scenario].layout == layout}
     try:
-        return runs.make(product, scenarios, targets, proxy_mode=PROXY_MODE, saved=saved)
+        return runs.make(product, scenarios, targets, proxy_mode=PROXY_MODE, saved=saved, cni=CNI)
     except LabError as error:
         print(f"{product}: the cluster could not be set up: {error}", file=sys.stderr)
         return False
@@ -208,7 +212,7 @@ def _run_on_new_cluster(mode: Mode, product: str, scenarios: list[str], saved: P
 def _write_report(output: Path) -> None:
     sections = []
     for mode in MODES.values():
-        results = runs.read(output / mode.results_file, PROXY_MODE)
+        results = runs.read(output / mode.results_file, PROXY_MODE, CNI)
         sections.append(tables(mode, results))
         if mode is LAYER2:
             (output / "outage.svg").write_text(report.chart(results), encoding="utf-8")

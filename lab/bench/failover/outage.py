@@ -20,6 +20,7 @@ from lab.bench.support.outage.measurement import Result
 from lab.bench.support.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
 from lab.cluster import downloads
 from lab.harness.testbed import NGINX, TARGETS, TWO_TIERS, UDP
+from lab.network.topology import Cni
 
 DOWNLOAD: Final = downloads.for_cluster
 LEFT_OUT: Final = {
@@ -39,13 +40,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     targets = sorted({target for one in SCENARIOS.values() for target in one.targets})
     arguments.add_selection(parser, "--targets", targets)
     labs.add_proxy_mode(parser)
+    parser.add_argument("--cni", type=Cni, choices=list(Cni), default=Cni.BRIDGE, help="the Pod network")
+    parser.add_argument("--policies", action="store_true", help="add default-deny NetworkPolicies; needs a real CNI")
     parser.add_argument("--runs", type=int, default=3, help="of each scenario")
     parser.add_argument("--jobs", type=int, default=1, help="how many clusters run at the same time")
     arguments.add_output(parser, "outage")
 
 
 def prepare(options: argparse.Namespace) -> None:
-    """Find or build MetalLB's programs."""
+    """Find or build the programs of MetalLB and of the Pod network."""
+    if options.policies and options.cni is Cni.BRIDGE:
+        raise argparse.ArgumentTypeError("the bridge network enforces no NetworkPolicy; add --cni flannel")
+    downloads.for_cni(options.cni)
     products.require(options.products)
 
 
@@ -54,12 +60,13 @@ def run(options: argparse.Namespace) -> bool:
     options.output.mkdir(parents=True, exist_ok=True)
     saved = options.output / "results.jsonl"
     saved.touch()
-    jobs = _missing(options, runs.read(saved, options.proxy_mode))
-    make = partial(runs.make, proxy_mode=options.proxy_mode, saved=saved)
+    read = partial(runs.read, saved, options.proxy_mode, options.cni, policies=options.policies)
+    make = partial(runs.make, proxy_mode=options.proxy_mode, saved=saved, cni=options.cni, policies=options.policies)
+    jobs = _missing(options, read())
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Pool ends its idle workers with it.
     with Pool(options.jobs) as pool:
         complete = all(pool.starmap(make, jobs, chunksize=1))
-    results = runs.read(saved, options.proxy_mode)
+    results = read()
     print(report.tables(results))
     (options.output / "outage.svg").write_text(report.chart(results), encoding="utf-8")
     return complete

@@ -18,6 +18,7 @@ from lab.cluster import stacked
 from lab.harness.client import Traffic, clean_for_s
 from lab.harness.connections import MOVED, Connection, Connections
 from lab.harness.testbed import DNS, RATE, UDP
+from lab.network.topology import Cni
 from lab.paths import LabError
 
 STEADY_S: Final = 1.0
@@ -55,6 +56,8 @@ class Result(msgspec.Struct, frozen=True):
     """When a speaker had marked the victim's Pods."""
     dropped_s: float | None = None
     """When the announcing node's Traefik had dropped the victim's Pod."""
+    cni: Cni = Cni.BRIDGE
+    policies: bool = False
 
     @property
     def lost_s(self) -> float:
@@ -113,6 +116,8 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
                     breaks=causes(unanswered[target], bed.placement, bed.power_cut_at) if backend else {},
                     marked_s=backend.marked_s() if backend else None,
                     dropped_s=backend.dropped_s if backend else None,
+                    cni=bed.topology.cni,
+                    policies=bed.has_policies,
                 )
                 for target in targets
             ]

@@ -17,23 +17,36 @@ from lab.bench.support.outage.routed import RoutedTestbed
 from lab.bench.support.outage.scenarios import LAYOUTS, SCENARIOS
 from lab.bench.support.testbed import Testbed
 from lab.clients.kubectl import CommandError
+from lab.network.topology import Cni
 from lab.paths import LabError
 
 
-def read(saved: Path, proxy_mode: str) -> list[Result]:
-    """Return the results so far."""
+def read(saved: Path, proxy_mode: str, cni: Cni = Cni.BRIDGE, *, policies: bool = False) -> list[Result]:
+    """Return the results so far on this kind of cluster."""
     with saved.open("rb") as file:
         fcntl.flock(file, fcntl.LOCK_SH)
-        return [one for one in msgspec.json.Decoder(Result).decode_lines(file.read()) if one.proxy_mode == proxy_mode]
+        results = msgspec.json.Decoder(Result).decode_lines(file.read())
+    return [result for result in results if (result.proxy_mode, result.cni, result.policies) == (proxy_mode, cni, policies)]
 
 
-def make(product: str, scenarios: list[str], targets: Collection[str], *, proxy_mode: str, saved: Path) -> bool:
+def make(
+    product: str,
+    scenarios: list[str],
+    targets: Collection[str],
+    *,
+    proxy_mode: str,
+    saved: Path,
+    cni: Cni = Cni.BRIDGE,
+    policies: bool = False,
+) -> bool:
     """Return whether all runs were made. One that fails is skipped, and the rest get a new cluster."""
     complete, layout = True, SCENARIOS[scenarios[0]].layout
     while scenarios:
-        with fresh_cluster(product, saved.parent, proxy_mode=proxy_mode, **LAYOUTS[layout]) as cluster:
+        with fresh_cluster(product, saved.parent, proxy_mode=proxy_mode, cni=cni, **LAYOUTS[layout]) as cluster:
             bed = RoutedTestbed(cluster, targets, product) if layout == "routed" else Testbed(cluster, sorted(targets))
             try:
+                if policies:
+                    bed.deny_by_default()
                 while scenarios:
                     _record(bed, product, scenarios.pop(0), proxy_mode, saved)
             except (LabError, CommandError) as error:

@@ -37,6 +37,7 @@ EACH_SERVICE_NIC: Final = ("nic-cluster", "nic-elsewhere", "nic-third")
 BGP: Final = ("bgp-local", "bgp-cluster")
 ROUTED: Final = ("routed-local", "routed-cluster")
 DIRECT_RETURN: Final = ("direct-l2-local", "direct-ingress")
+PLANNED: Final = ("l2-local", *EACH_NODE, TWO_TIERS, *DIRECT_RETURN)
 INGRESS_VICTIMS: Final = ("ingress-leader", "ingress-watched", "ingress-neither")
 SILENCES_S: Final = (0.5, 1, 1.5, 2)
 FLAP_S: Final = 1
@@ -163,7 +164,10 @@ _routed: Final = partial(
 
 SCENARIOS: Final = {
     "power": _lasting(
-        "a node loses power", Testbed.power_cut, ("l2-local", *EACH_NODE, "ingress", DNS, *DIRECT_RETURN, *BGP), limit_s=70
+        "a node loses power",
+        Testbed.power_cut,
+        ("l2-local", *EACH_NODE, "ingress", TWO_TIERS, DNS, *DIRECT_RETURN, *BGP),
+        limit_s=70,
     ),
     "kube-proxy": _lasting("kube-proxy hangs, then the Pods are replaced", _kube_proxy_hangs, EACH_NODE),
     "forwarding": _lasting(
@@ -186,8 +190,10 @@ SCENARIOS: Final = {
     "ingress-watched": _behind_ingress("three control-plane nodes: the watched API server's loses power", role=Role.WATCHED),
     "ingress-neither": _behind_ingress("three control-plane nodes: another one loses power", role=Role.NEITHER),
     "two-nodes": _recommended("one of two nodes loses power", Testbed.power_cut, EACH_NODE[:2], layout="two-nodes"),
-    "rollout": Scenario("rolling restart of the speakers", _speaker_rollout),
-    "maintenance": Scenario("a planned move and its return", _maintenance, products=("default", "recommended", "metallb")),
+    "rollout": Scenario("rolling restart of the speakers", _speaker_rollout, PLANNED),
+    "maintenance": Scenario(
+        "a planned move and its return", _maintenance, PLANNED, products=("default", "recommended", "metallb")
+    ),
     "node-reboot": Scenario(
         "a node shuts down and boots",
         _node_reboot,
