@@ -13,6 +13,7 @@ import os
 import subprocess
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from lab.clients.kubectl import COMMAND_TIMEOUT_S, CommandError
 from lab.cluster import binaries, downloads, images, preflight
 from lab.cluster.base_handle import Handle
 from lab.cluster.host import Service
-from lab.network.topology import CLIENT, KUBERNETES_SERVICE, Cni, Node
+from lab.network.topology import CLIENT, KUBERNETES_SERVICE, Cni
 from lab.paths import REPO_ROOT, LabError, Paths
 from lab.routers import fabric
 from lab.routers.model import Bfd, Kind
@@ -64,7 +65,7 @@ def up(
     try:
         cluster = Cluster(state)
         if cni is not Cni.BRIDGE:
-            wait_for(lambda: cluster.apply(*map(_with_pod_cidrs, cluster.topology.nodes)), "the Nodes", retry=CommandError)
+            _assign_pod_cidrs(cluster)
         cluster.wait_nodes()
         for archive in archives:
             cluster.load_image(archive)
@@ -80,10 +81,12 @@ def up(
     return cluster
 
 
-def _with_pod_cidrs(node: Node) -> dict[str, Any]:
-    """Return a Node with the topology's Pod CIDRs. kube-controller-manager would allocate them in the order of registration."""
-    spec = {"podCIDR": str(node.pod_network), "podCIDRs": [str(node.pod_network), str(node.pod_network6)]}
-    return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name}, "spec": spec}
+def _assign_pod_cidrs(cluster: Cluster) -> None:
+    """Give each Node the topology's Pod CIDRs. kube-controller-manager would allocate them in the order of registration."""
+    for node in cluster.topology.nodes:
+        spec = {"podCIDR": str(node.pod_network), "podCIDRs": [str(node.pod_network), str(node.pod_network6)]}
+        patch = partial(cluster.kubectl, "patch", "node", node.name, "--patch", json.dumps({"spec": spec}))
+        wait_for(patch, f"{node.name} to register", retry=CommandError)
 
 
 @contextlib.contextmanager
@@ -160,8 +163,18 @@ class Cluster(Handle):
         self.kubectl("delete", "--ignore-not-found", "--kustomize", kustomize_dir)
 
     def wait_nodes(self) -> None:
-        """Wait until every node is Ready and has lost the taints of one that is not."""
+        """Wait until every node is Ready, has lost the taints of one that is not, and has routes to the others' Pods."""
         wait_for(self.nodes_usable, f"the nodes (logs: {self.paths.logs})", retry=CommandError)
+        if self.topology.cni is not Cni.BRIDGE:
+            wait_for(self._has_pod_routes, f"the CNI's routes (logs: {self.paths.logs})", retry=CommandError)
+
+    def _has_pod_routes(self) -> bool:
+        for name in self.nodes:
+            routes = self.run(name, "ip", "route", "show", "table", "all").split()
+            others = [node for node in self.topology.nodes if node.name != name]
+            if not all(str(node.pod_network) in routes and str(node.pod_network6) in routes for node in others):
+                return False
+        return True
 
     def wait_installed(self, namespace: str = NAMESPACE) -> None:
         """Wait until the workloads of a namespace are rolled out, and their Pods are running and Ready."""

@@ -25,7 +25,7 @@ from tools.release.product import product
 
 pytestmark = [recommended, pytest.mark.skipif(CNI is Cni.BRIDGE, reason="the bridge network enforces no NetworkPolicy")]
 
-ALLOWED = ("l2-local", "l2-cluster", TWO_TIERS)
+ALLOWED = (TWO_TIERS,)
 REQUEST_TIMEOUT_S = 3
 PORT = 7000
 """No other app has it, so an outdated endpoint answers nobody."""
@@ -82,7 +82,7 @@ def connecting(paths):
     over = threading.Event()
 
     def connect(name, namespace, ip):
-        while not over.wait(0.05):
+        while not over.wait(0.1):
             with inside(namespace):
                 connection = socket.socket()
             with connection, suppress(OSError):
@@ -118,7 +118,12 @@ def paths_to_echo(site, victim):
 
 def announcer_of(cluster, ip):
     """Return the node that answers ARP, although no connection to the IP succeeds."""
-    return wait_for(lambda: cluster.curl(ip, PORT) or cluster.announcer(ip), f"an owner of {ip}")
+
+    def resolve():
+        cluster.curl(ip, PORT)
+        return cluster.announcer(ip)
+
+    return wait_for(resolve, f"an owner of {ip}")
 
 
 def test_forbidden_connections_stay_forbidden_through_a_move_a_failover_and_a_reboot(site):
@@ -173,7 +178,11 @@ def test_large_transfers_survive_a_move_and_its_return(site):
                 assert answer.read(len(block)) == block
 
     def transfer_until_moved(to_first):
-        wait_for(lambda: echo_blocks(1) or (cluster.announcer(ip) == first) == to_first, "the IP to move")
+        def has_moved():
+            echo_blocks(1)
+            return (cluster.announcer(ip) == first) == to_first
+
+        wait_for(has_moved, "the IP to move")
         echo_blocks(16)
 
     # With 24, some lead through the tunnel to another node's Pod, and some do not.

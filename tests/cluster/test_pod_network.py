@@ -1,5 +1,6 @@
 """A node that loses flannel's tunnel is named, and no node is named for less, on a site with default-deny policies."""
 
+import asyncio
 import time
 
 import pytest
@@ -33,6 +34,16 @@ def named_by_events(cluster):
     return {event["involvedObject"]["name"] for event in impairments if "Pod network" in event["message"]}
 
 
+def wait_until_all_reach_pods(site):
+    """Until its first answer, a new node is excused."""
+
+    def states():
+        statuses = asyncio.run(site.speaker_statuses())
+        return {node: status["probes"]["pod_network"].get("IPv4") for node, status in statuses.items()}
+
+    wait_for(lambda: states() == dict.fromkeys(site.nodes, "reachable"), "Pods of other nodes to answer every node")
+
+
 @pytest.mark.skipif(CNI is not Cni.FLANNEL, reason="only flannel has a tunnel device")
 def test_a_node_without_its_vxlan_device_is_named_and_keeps_its_ip(site):
     cluster = site.cluster
@@ -40,6 +51,7 @@ def test_a_node_without_its_vxlan_device_is_named_and_keeps_its_ip(site):
     victim = owner(cluster, ip)
     flannel = cluster.service(victim, "flannel")
 
+    wait_until_all_reach_pods(site)
     flannel.stop()
     cluster.run(victim, "ip", "link", "delete", "flannel.1")
     deleted_at = time.monotonic()
@@ -72,5 +84,6 @@ def test_no_node_is_named_in_a_rolling_update_a_restart_of_the_cni_a_boot_or_fif
     site.wait_ready()
     time.sleep(max(0, ends_at - time.monotonic()))
 
+    wait_until_all_reach_pods(site)
     assert not named_by_events(cluster)
     assert "PodNetworkUnreachable" not in logs(cluster)
