@@ -54,9 +54,7 @@ def test_a_node_without_its_vxlan_device_is_named_and_keeps_its_ip(site):
     wait_until_all_reach_pods(site)
     flannel.stop()
     cluster.run(victim, "ip", "link", "delete", "flannel.1")
-    deleted_at = time.monotonic()
     assert wait_for(lambda: named_by_events(cluster), "the Event", retry=CommandError) == {victim}
-    print(f"named after {time.monotonic() - deleted_at:.0f} s")
 
     for command in (["doctor"], ["explain", "svc/l2-local"]):
         output = cluster.lbctl(*command).stdout
