@@ -1,4 +1,4 @@
-"""Queries the local kube-proxy over HTTP, and in a shutdown the kubelet."""
+"""Queries the local kube-proxy over HTTP."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from speaker.health.kube_proxy import FirstSync, Masquerading, Result
 
 HEALTHZ_PORT: Final = 10256
 METRICS_PORT: Final = 10249
-KUBELET_HEALTHZ_PORT: Final = 10248
 HEALTHZ_TIMEOUT_S: Final = 2.0
 _METRICS_PATH: Final = "/metrics"
 
@@ -78,10 +77,6 @@ class ProxyClient:
         if isinstance(response, Result):
             return Masquerading.UNKNOWN
         return kube_proxy.parse_config(response.body)
-
-    async def get_kubelet_healthz(self) -> Response | Result:
-        """Return the response of the kubelet's health check, or why there is none."""
-        return await self._get_locally(KUBELET_HEALTHZ_PORT, "/healthz")
 
     async def get_service_health(self, address: IPAddress, port: int) -> Response | Result:
         """Return the response on a Service's healthCheckNodePort, at one of the node's addresses."""

@@ -20,17 +20,13 @@ POD_READ_TIMEOUT_S: Final = 0.7
 The API server may be shutting down too, and the routes should be gone within 2 s.
 """
 ALL_TOLD_S: Final = 2.5
-"""How long to watch whether kube-proxy and the kubelet stop too. A speaker that is stopped alone takes this long to exit.
+"""How long to watch whether kube-proxy stops too. A speaker that is stopped alone takes this long to exit.
 
-systemd tells everything to stop within 0.1 s. But a k3s server runs both in its own process, which first waits for its
+systemd tells all containers to stop within 0.1 s. But a k3s server runs kube-proxy in its own process, which first waits for its
 datastore for up to 2 s.
 """
 PROXY_EXITS_S: Final = 4.0
-"""How long to watch while kube-proxy does not answer.
-
-kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes. The kubelet may
-stop later still, because systemd does not stop it as a container.
-"""
+"""kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes."""
 POLL_S: Final = 0.05
 
 
@@ -75,9 +71,9 @@ async def find_departure(
 
 
 async def proxy_stops_too(proxy: ProxyClient) -> bool:
-    """Return whether kube-proxy and the kubelet stop together with this speaker, as only in a shutdown of the host.
+    """Return whether kube-proxy stops together with this speaker, which tells a shutdown from a failed liveness probe.
 
-    Either may be restarting. But after a failed liveness probe, it is the kubelet that stops the speaker, so that one runs.
+    A kube-proxy that happens to restart looks the same. The kubelet could tell them apart, but it may outlast a real shutdown.
     """
     loop = asyncio.get_running_loop()
     all_told_at = loop.time() + ALL_TOLD_S
@@ -86,9 +82,9 @@ async def proxy_stops_too(proxy: ProxyClient) -> bool:
             while True:
                 asked_at = loop.time()
                 result = await proxy.get_healthz()
-                if result is Result.REFUSED and await proxy.get_kubelet_healthz() is Result.REFUSED:
+                if result is Result.REFUSED:
                     return True
-                has_answered = result not in {Result.REFUSED, Result.TIMEOUT, Result.FILTERED}
+                has_answered = result not in {Result.TIMEOUT, Result.FILTERED}
                 if has_answered and asked_at >= all_told_at:
                     return False
                 await asyncio.sleep(POLL_S)

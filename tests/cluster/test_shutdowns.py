@@ -8,8 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from lab.cluster.handle import Cluster
 from lab.harness import events
 from lab.waiting import wait_for
-from speaker.health.proxy_client import KUBELET_HEALTHZ_PORT
-from speaker.restart.departure import ALL_TOLD_S
 from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs
 from tests.cluster.steering import owner, wait_until_all_succeed
@@ -38,25 +36,6 @@ def test_a_restart_of_k3s_breaks_no_connection(cluster: Cluster) -> None:
             assert cluster.announcer(ip) == node
         wait_until_all_succeed(cluster, ip)
     assert redirects(cluster) == before
-    cluster.wait_installed()
-
-
-def test_a_speaker_that_stops_without_kube_proxy_but_beside_its_kubelet_announces_no_shutdown(cluster: Cluster) -> None:
-    wait_healthy(cluster)
-    before = redirects(cluster)
-    proxy = cluster.service("n2", "kube-proxy")
-    proxy.stop()
-    events.stop_speaker(cluster, "n2")
-    proxy.start()
-    assert redirects(cluster) == before
-    cluster.wait_installed()
-
-
-def test_a_kubelet_closes_its_health_port_while_the_speaker_still_watches(cluster: Cluster) -> None:
-    ask = f"curl --silent --noproxy 127.0.0.1 http://127.0.0.1:{KUBELET_HEALTHZ_PORT}/healthz"
-    assert cluster.run("n2", *ask.split()) == "ok"
-    until_closed = f"timeout {ALL_TOLD_S} sh -c 'while {ask}; do sleep 0.02; done'"
-    cluster.hosts["n2"].shell(f"kill -TERM $(cat /run/pids/kubelet) && {until_closed}")  # It raises at the timeout.
     cluster.wait_installed()
 
 

@@ -67,18 +67,6 @@ def test_a_shutdown_is_recognized_although_an_embedded_kube_proxy_still_answers(
     assert lost_s(simulate(script, INGRESS)) <= POWER_CUT_S
 
 
-def test_a_shutdown_is_recognized_although_the_kubelet_outlasts_kube_proxy():
-    """Ingress controllers use the stopped Pods until the kubelet has exited, and no longer."""
-    kubelet_exits_s = 3
-
-    async def script(controls):
-        controls.node("n1").kube_proxy.is_listening = False
-        await controls.stage.play(story.PowerOff(node="n1", halt_s=15, seconds=5, embedded_s=kubelet_exits_s))
-        assert controls.lines("host_shutting_down")
-
-    assert lost_s(simulate(script, INGRESS)) <= kubelet_exits_s
-
-
 @pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 def test_a_restart_of_a_k3s_server_breaks_nothing(recommended):
     async def script(controls):
@@ -90,19 +78,6 @@ def test_a_restart_of_a_k3s_server_breaks_nothing(recommended):
     outcome = simulate(script, INGRESS, CLUSTER, recommended=recommended)
     assert outcome.failures == []
     assert outcome.breaks == []
-
-
-def test_a_speaker_that_stops_while_kube_proxy_restarts_announces_no_shutdown():
-    async def script(controls):
-        node = controls.node("n1")
-        restart = asyncio.create_task(controls.restart_kube_proxy(node, 5))
-        await asyncio.sleep(1)
-        node.speaker.terminate()
-        await restart
-        await asyncio.sleep(20)
-        assert not controls.lines("host_shutting_down")
-
-    assert simulate(script, INGRESS, CLUSTER).breaks == []
 
 
 def test_in_an_unrecognized_shutdown_the_speaker_leaves_rules_that_return_udp_flows(monkeypatch):

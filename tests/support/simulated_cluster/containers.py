@@ -76,7 +76,7 @@ class SpeakerContainer:
         node = place.node
         return Edges(
             api=api.client(place.process, node, lambda: node.watch_stalls),
-            kube_proxy=ProxyClient(node.get),
+            kube_proxy=ProxyClient(node.kube_proxy.get),
             gossip=partial(GossipSockets, gossip, node, place.process),
             http_server=self._http_server,
             links=netfilter.Links(place.world, node),

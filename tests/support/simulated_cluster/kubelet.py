@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from metallb_py.kernel.local_http import Response
-from speaker.health.kube_proxy import Result
 from tests.support.simulated_cluster.api import ApiServer, Informer
 from tests.support.simulated_cluster.control_plane import NODES, ControlPlane
 from tests.support.simulated_cluster.node import Node
@@ -36,8 +34,6 @@ class Kubelet:
         self, world: World, api: ApiServer, control_plane: ControlPlane, node: Node, start: Callable[[Pod], Container]
     ) -> None:
         self.shutting_down = False
-        self.is_listening = True
-        """Whether its health port is open."""
         self.process = node.start_process("kubelet")
         self._world = world
         self._api = api
@@ -69,7 +65,6 @@ class Kubelet:
         """End without a report, as in a shutdown without shutdownGracePeriod. Containers get SIGTERM, and no preStop hook runs."""
         self.shutting_down = True
         self.process.kill()
-        self._world.after(embedded_s, self._close_port)
         proxy_stops_s = embedded_s or self._world.chance("shutdown", self._node.name).uniform(*PROXY_EXITS_S)
         self._world.after(proxy_stops_s, self._node.kube_proxy.process.kill)  # Its rules stay.
         for pod in self._own_pods():
@@ -79,13 +74,6 @@ class Kubelet:
                 pod.container.terminate()
             else:
                 pod.container.kill()
-
-    def get_healthz(self) -> Response | Result:
-        """Answer a speaker's request."""
-        return Response(200, b"ok") if self.is_listening else Result.REFUSED
-
-    def _close_port(self) -> None:
-        self.is_listening = False
 
     def _own_pods(self) -> list[Pod]:
         return [pod for pod in self._control_plane.pods.values() if pod.node is self._node]

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from metallb_py.kernel.netlink.routing import ReturnRoute
-from speaker.health.proxy_client import KUBELET_HEALTHZ_PORT
 from tests.support.simulated_cluster.nftables import Packet, Table
 from tests.support.simulated_cluster.plan import FIRST, Network
 from tests.support.simulated_cluster.switch import Host
@@ -114,12 +113,6 @@ class Node(Host):
 
     def shares_pod_network_with(self, other: Node) -> bool:
         return other is self or not (self.quirks.lacks_pod_network or other.quirks.lacks_pod_network)
-
-    async def get(self, host: str, port: int, path: str) -> Response | Result:
-        """Pass a speaker's HTTP request to the program that has the port."""
-        if port == KUBELET_HEALTHZ_PORT:
-            return self.kubelet.get_healthz()
-        return await self.kube_proxy.get(host, port, path)
 
     def claim_first_start(self, pod_name: str) -> bool:
         is_first = self._last_start != (self.boots, pod_name)

@@ -244,7 +244,7 @@ class PowerOff(Downtime, frozen=True, kw_only=True):
     halt_s: float | None = None
     """How long the host still answers: from 2 s, to 90 s if a unit ignores SIGTERM. The default is that of the player."""
     embedded_s: float = 0
-    """How long kube-proxy and the kubelet keep their ports open if they are one process, as on a k3s server: up to 2 s."""
+    """How long an embedded kube-proxy still answers, as on a k3s server: up to 2 s."""
 
     disruption = Disruption.POWEROFF
 

@@ -9,8 +9,6 @@ from typing import Final
 from speaker.run import Speaker
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.control_plane import NODES
-from tests.support.simulated_cluster.kube_proxy import KubeProxy
-from tests.support.simulated_cluster.kubelet import Kubelet
 from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import Network
 from tests.support.simulated_cluster.run import run_script
@@ -94,21 +92,17 @@ class Controls:
 
     # Kubernetes.
 
-    async def restart_kube_proxy(self, node: Node, seconds: float) -> None:
-        """For a time, a node's kube-proxy does nothing, and its ports are closed. Its rules stay."""
-        await self._restart(node.kube_proxy, seconds)
-
     async def restart_k3s(self, node: Node, seconds: float) -> None:
-        """The same for the one process that is a node's kube-proxy and its kubelet. The containers keep running."""
-        await asyncio.gather(self._restart(node.kube_proxy, seconds), self._restart(node.kubelet, seconds))
-
-    async def _restart(self, program: KubeProxy | Kubelet, seconds: float) -> None:
-        self.world.note(program.process.name, "restarts")
-        program.process.stop()
-        program.is_listening = False
+        """For a time, a node's kubelet and kube-proxy do nothing, and their ports are closed. Containers and rules stay."""
+        self.world.note(node.name, "k3s restarts")
+        processes = (node.kubelet.process, node.kube_proxy.process)
+        for process in processes:
+            process.stop()
+        node.kube_proxy.is_listening = False
         await asyncio.sleep(seconds)
-        program.is_listening = True
-        program.process.resume()
+        node.kube_proxy.is_listening = True
+        for process in processes:
+            process.resume()
         self.world.wake()
 
     def set_maintenance(self, *nodes: Node) -> None:
