@@ -121,6 +121,8 @@ class Reflector(Generic[T]):
         self._reopen_next = False
         self._overdue_at = inf
         """When a short watch should have ended, if none has since."""
+        self._server_is_down = False
+        """Whether the server has been unavailable, and has served no request since."""
         self._watching: asyncio.Timeout | None = None
         self._last_logged: tuple[Outcome, float] | None = None
 
@@ -163,6 +165,8 @@ class Reflector(Generic[T]):
                 if self._store.replace((), self._safe_fingerprint):
                     self._dirty.set()
             self._listing_since = None
+            if outcome in {Outcome.NO_CONNECTION, Outcome.BUSY}:
+                self._server_is_down = True
             if outcome is not Outcome.BROKEN:  # A watch that has hung ends like that.
                 self._overdue_at = inf
             if self._list_next and outcome is Outcome.ENDED:
@@ -211,10 +215,9 @@ class Reflector(Generic[T]):
     def may_have_missed_changes(self, now: float) -> bool:
         """Return whether the cache is stale, or a short watch is overdue, while other clients may be up to date.
 
-        While the API server is down or starting, they are not.
+        While the API server is down or starting, they are not. One that starts may refuse or drop requests for seconds.
         """
-        server_is_down = self.stats.last_outcome in {Outcome.NO_CONNECTION, Outcome.BUSY} and not self._opened
-        return not server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
+        return not self._server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
 
     def _force_relist(self) -> None:
         """Force a relist, ending any running watch."""
@@ -260,6 +263,7 @@ class Reflector(Generic[T]):
                     "changes_were_missed", **self._log_fields(), because="the watch was stale or the API server unreachable"
                 )
         self.freshness.last_seen_at = asyncio.get_running_loop().time()
+        self._server_is_down = False
         self._listed_since = started
         self._listed.set()
 
@@ -288,6 +292,7 @@ class Reflector(Generic[T]):
         try:
             async with asyncio.timeout(None) as self._watching, watch as events:
                 self._opened = True
+                self._server_is_down = False
                 self._log_recovery()
                 silent_since = loop.time()
                 async for event in events:

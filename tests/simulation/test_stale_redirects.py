@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from metallb_py.kernel.netfilter.flows import Flow
 from tests.support.simulated_cluster import containers, story
@@ -144,3 +145,28 @@ def test_a_booted_node_stays_avoided_while_kube_proxy_has_no_api_server_either()
         assert Controls(stage).lines("deletes the inet table", "n1") == before
 
     run_script(LAYOUT, script)
+
+
+def test_a_booting_node_stays_avoided_while_its_api_server_starts_with_refusals():
+    async def script(stage):
+        api = stage.cluster.api
+        stage.world.spawn(stage.play(story.Reboot(node="n3", seconds=100)))  # By then, the cache is stale.
+        await asyncio.sleep(90)
+        await stage.world.until(lambda: api.is_available)
+        api.forbidden.append("/apis/discovery.k8s.io/v1/endpointslices")
+        await asyncio.sleep(4)
+        assert Controls(stage).lines("reason=forbidden", "n1")
+        assert not Controls(stage).lines("endpoints_no_longer_avoided", "n1")
+
+    run_script(replace(LAYOUT, control_plane=("n3",)), script)
+
+
+def test_a_booted_node_stays_avoided_when_the_node_of_the_api_server_dies():
+    async def script(stage):
+        await boot_n3(stage)
+        before = Controls(stage).lines("endpoints_no_longer_avoided", "n1")
+        stage.cluster.power_off(stage.cluster.nodes["n4"])
+        await asyncio.sleep(10)
+        assert Controls(stage).lines("endpoints_no_longer_avoided", "n1") == before
+
+    run_script(replace(LAYOUT, nodes=4, control_plane=("n4",)), script)

@@ -205,8 +205,8 @@ def test_topology_hints_outrank_a_boot_but_not_a_death(silent, chosen) -> None:
     assert chosen_nodes(avoider_for(caches, {"1": BOOTED_NODE}, silent)) == set(chosen)
 
 
-@pytest.mark.parametrize(("silent", "chosen"), [("", ""), ("3", "12")])
-def test_with_a_stale_watch_only_dead_nodes_are_avoided(silent, chosen) -> None:
+@pytest.mark.parametrize(("silent", "chosen"), [("", ""), ("3", "2")])
+def test_with_a_stale_watch_a_booted_node_is_avoided_only_beside_a_dead_one(silent, chosen) -> None:
     assert chosen_nodes(avoider_for(Caches("1 2 3"), {"1": BOOTED_NODE}, silent, watch_is_stale=True)) == set(chosen)
 
 
