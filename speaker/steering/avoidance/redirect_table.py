@@ -83,7 +83,7 @@ class RedirectTable:
         """Set the nodes whose endpoints are avoided.
 
         Each group of `doubtful` nodes, the worst first, is avoided only for the Services that keep a ready endpoint without it.
-        The `booted` nodes probably work, so they are avoided, in this order, only within OVERLOAD_MAX, and against no topology hint.
+        The `booted` nodes probably work, so they are avoided, in this order, only within OVERLOAD_MAX.
         """
         if not failed and not any(doubtful) and not booted:
             self.pending.clear()
@@ -127,7 +127,7 @@ class RedirectTable:
                 avoided = avoided | nodes
         avoided = {node for node in avoided if (key, node) not in self.use.lapsed}
         booted: set[NodeName] = set()
-        if self._booted and not endpoints.has_hints(slices):
+        if self._booted:
             booted = _dispensable(self._booted, slices, avoided)
         after = endpoints.redirects_of(view, service.addresses, slices, avoided | booted, before)
         if after is not None and avoided.isdisjoint(after.redirects.flows.values()):

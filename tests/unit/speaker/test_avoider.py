@@ -197,8 +197,8 @@ def test_the_pods_of_a_dead_node_are_no_spare_for_a_booted_one() -> None:
     assert chosen_nodes(avoider_for(Caches("1 1 1 1 2 3"), {"1": BOOTED_NODE}, silent="3")) == {"1", "2"}
 
 
-@pytest.mark.parametrize(("silent", "chosen"), [("", ""), ("3", "12")])
-def test_topology_hints_outrank_a_boot_but_not_a_death(silent, chosen) -> None:
+@pytest.mark.parametrize(("silent", "chosen"), [("", "23"), ("3", "2")])
+def test_topology_hints_send_no_connection_to_a_booted_or_dead_node(silent, chosen) -> None:
     caches = Caches("1 2 3")
     hinted = [replace(endpoint, hints={"forZones": [{"name": "a"}]}) for endpoint in caches.slices[KEY].endpoints]
     caches.slices[KEY] = replace(caches.slices[KEY], endpoints=tuple(hinted))
