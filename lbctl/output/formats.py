@@ -150,7 +150,8 @@ def _wrapped(cell: str, width: int) -> list[str]:
         if len(word) <= width or "\0" in word:
             pieces.append(word)
         else:
-            pieces += [_in_pieces(part, width) for part in _BETWEEN_IPS.sub(" ", word).split(" ")]
+            for part in _BETWEEN_IPS.sub(" ", word).split(" "):
+                pieces += textwrap.wrap(_in_pieces(part, width), width, break_on_hyphens=False)
     lines = textwrap.wrap(" ".join(pieces), width, break_on_hyphens=False, break_long_words=False)
     return [line.replace("\0", " ") for line in lines] or [""]
 
