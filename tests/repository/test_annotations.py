@@ -20,6 +20,8 @@ NO_ANNOTATIONS = {
     "shutdown/v1",
     "connections/v1",
     "connections-query/v1",
+    "workloads/v1",
+    "workloads-query/v1",
 }
 """Conditions, and labels and versions of what only the daemons read."""
 
