@@ -165,10 +165,17 @@ def test_large_transfers_survive_a_move_and_its_return(site):
     cluster.apply(policies.allow_in("echo", PORT))
     ip = cluster.external_ip("echo-cluster")
     first = announcer_of(cluster, ip)
+    node_port = cluster.get("service/echo-cluster")["spec"]["ports"][0]["nodePort"]
 
-    def connect():
+    def connect(address=(ip, PORT)):
         with inside(cluster.topology.netns(CLIENT)):
-            return socket.create_connection((ip, PORT), TIMEOUT_S)
+            return socket.create_connection(address, TIMEOUT_S)
+
+    def every_node_admits():
+        """Each node's kube-proxy and policy controller catch up at their own time."""
+        for node, _ in itertools.product(cluster.topology.nodes, range(20)):
+            connect((str(node.ip), node_port)).close()
+        return True
 
     def echo_blocks(count):
         for connection, _ in itertools.product(connections, range(count)):
@@ -185,9 +192,10 @@ def test_large_transfers_survive_a_move_and_its_return(site):
         wait_for(has_moved, "the IP to move")
         echo_blocks(16)
 
+    wait_for(every_node_admits, "the new policy", retry=OSError)
     # With 24, some lead through the tunnel to another node's Pod, and some do not.
     with ExitStack() as opened:
-        connections = [opened.enter_context(wait_for(connect, "a connection", retry=OSError)) for _ in range(24)]
+        connections = [opened.enter_context(connect()) for _ in range(24)]
         with events.exclude(site, first):
             transfer_until_moved(to_first=False)
             connections += [opened.enter_context(connect()) for _ in range(8)]
