@@ -186,13 +186,14 @@ def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.T
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     """Order the tests so that they share one installation, and the speakers are replaced as rarely as possible.
 
-    Those with a cluster of their own come first, when the shared one does not take CPU time yet.
+    Those with a cluster of their own come first, when the shared one does not take CPU time yet. Those with a whole `site`
+    come last among their kind, because on a busy machine its start makes the speakers detect failures more slowly for a while.
     """
 
     def place(item: pytest.Function) -> tuple[object, ...]:
         components = _components(item)
         last = [name in item.fixturenames for name in ("shared_cluster", "empty_cluster", "cluster_to_uninstall")]
-        return *last, "recommended" in components, not components, components
+        return *last, "recommended" in components, not components, components, "site" in item.fixturenames
 
     items.sort(key=place)
 

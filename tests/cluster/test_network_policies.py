@@ -13,7 +13,7 @@ import pytest
 from lab.cluster import stacked
 from lab.cluster.cni import VXLAN_MTU
 from lab.harness import events, policies, workloads
-from lab.harness.client import clean_for_s
+from lab.harness.client import Client, clean_for_s
 from lab.harness.site import load_balancer
 from lab.harness.testbed import TWO_TIERS, Testbed
 from lab.network.setns import inside
@@ -27,6 +27,8 @@ pytestmark = [recommended, pytest.mark.skipif(CNI is Cni.BRIDGE, reason="the bri
 
 ALLOWED = (TWO_TIERS,)
 REQUEST_TIMEOUT_S = 3
+REQUEST_EVERY_S = 0.3
+"""Each request passes four Pods. On a busy machine, the usual rate would starve the speakers."""
 PORT = 7000
 """No other app has it, so an outdated endpoint answers nobody."""
 ECHO_SERVER = f"""
@@ -132,15 +134,18 @@ def test_forbidden_connections_stay_forbidden_through_a_move_a_failover_and_a_re
     victim = announcer_of(cluster, forbidden_ip)
     paths = paths_to_echo(site, victim)
 
-    with site.traffic(ALLOWED, clean_s=0.5, timeout_s=REQUEST_TIMEOUT_S) as traffic, connecting(paths) as (attempts, successes):
+    with Client(cluster.topology) as client, connecting(paths) as (attempts, successes):
+        client.start(*site.asked(ALLOWED), every_s=REQUEST_EVERY_S, limit_s=REQUEST_TIMEOUT_S)
+        traffic = {name: client.by_name[name] for name in ALLOWED}
 
         def wait_until_served(by_victim):
             wait_for(lambda: (cluster.announcer(forbidden_ip) == victim) == by_victim, "the IP to move")
             since = time.monotonic()
             before = attempts.copy()
-            wait_for(lambda: clean_for_s(traffic, since, REQUEST_TIMEOUT_S) >= 1, "the allowed connections to succeed")
+            wait_for(lambda: clean_for_s(traffic, since, REQUEST_TIMEOUT_S) >= 3, "the allowed connections to succeed")
             assert all(attempts[name] > before[name] for name in paths)
 
+        wait_until_served(by_victim=True)
         with events.exclude(site, victim):
             wait_until_served(by_victim=False)
         wait_until_served(by_victim=True)
