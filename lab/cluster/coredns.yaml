@@ -47,13 +47,13 @@ metadata: {name: coredns, namespace: kube-system}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata: {name: coredns}
+metadata: {name: coredns, labels: {kubernetes.io/bootstrapping: rbac-defaults}}
 rules:
 - {apiGroups: [""], resources: [services, endpoints, namespaces], verbs: [list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata: {name: coredns}
+metadata: {name: coredns, labels: {kubernetes.io/bootstrapping: rbac-defaults}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: coredns}
 subjects: [{kind: ServiceAccount, name: coredns, namespace: kube-system}]

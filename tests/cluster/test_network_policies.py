@@ -12,6 +12,7 @@ import pytest
 
 from lab.cluster import stacked
 from lab.cluster.cni import VXLAN_MTU
+from lab.cluster.handle import INGRESS_MANIFEST
 from lab.harness import events, policies, workloads
 from lab.harness.client import Client, clean_for_s
 from lab.harness.site import load_balancer
@@ -73,6 +74,7 @@ def site(cluster):
     )
     bed.wait_ready()
     yield bed
+    cluster.kubectl("delete", "--filename", INGRESS_MANIFEST)
     cluster.kubectl("delete", "networkpolicies,daemonsets,ingresses", "--all")
 
 
