@@ -59,7 +59,7 @@ class Site(ThreadingHTTPServer):
     def add(self, package: str, version: str) -> Archive:
         written = io.BytesIO()
         with tarfile.open(fileobj=written, mode="w:bz2") as archive:
-            for name in PACKAGES[package]:
+            for name in PACKAGES.get(package, [package]):
                 script = f"#!/bin/sh\necho downloaded v{version}\n".encode()
                 entry = tarfile.TarInfo(f"bin/{name}")
                 entry.size, entry.mode = len(script), 0o755
