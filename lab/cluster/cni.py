@@ -41,10 +41,14 @@ _FLANNEL: Final = (
 )  # fmt: skip
 _KUBE_ROUTER: Final = (
     f"{DAEMONS}/kube-router", f"--kubeconfig={DAEMONS}/kubeconfig", "--run-firewall=true", "--run-service-proxy=false",
-    "--enable-ipv6=true", f"--service-cluster-ip-range={SERVICE_NETWORK},{SERVICE_NETWORK6}",
+    f"--service-cluster-ip-range={SERVICE_NETWORK}",
     "--disable-source-dest-check=false",  # This turns off its requests to AWS.
 )  # fmt: skip
-_ROUTING: Final = ("--run-router=true", "--bgp-graceful-restart=true", "--enable-overlay=false")
+"""Beside flannel, policies cover only IPv4. For some rules this version names an IPv6 set that it lacks, and aborts its sync."""
+_ROUTING: Final = (
+    "--run-router=true", "--bgp-graceful-restart=true", "--enable-overlay=false",
+    "--enable-ipv6=true", f"--service-cluster-ip-range={SERVICE_NETWORK6}",
+)  # fmt: skip
 """All nodes are in one subnet, so they need no tunnel, and the kernel no IPIP."""
 _PRIVATE_ETC: Final = """if ! mountpoint -q /etc/iproute2; then
     mkdir -p /run/etc/changes /run/etc/work /run/etc/iproute2
