@@ -326,3 +326,38 @@ def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, s
 
     with ExitStack() as stack:
         scripts.run(make_site.layout(3 + seed % 2), script, seed=seed)
+
+
+@pytest.mark.parametrize("state", ["SYN_SENT", "SYN_RECV"])
+def test_a_failed_attempt_on_the_next_owner_does_not_hide_a_later_connection_with_its_ports(state, monkeypatch):
+    async def script(controls):
+        site = KernelSite(controls, monkeypatch, stack)
+        clients = Clients(site)
+        stack.callback(clients.stop)
+        app = site.apps[0]
+        app.services = ["web"]
+        for node in site.nodes:
+            site.set_pods(app, node, 1)
+        site.publish()
+        await controls.wait_for_pods()
+        await asyncio.sleep(12)
+
+        for ip in app.ips:
+            client = client_address(ip.version, CLIENTS[0])
+            flow = Flow(ip, TCP, (str(client), 40_000))
+            clients.open(flow)
+            attempt = f"--proto=tcp --src={client} --dst={ip} --sport=40000 --dport=80 --state={state} --timeout=120"
+            for node in site.nodes.keys() - {flow.node}:
+                run(node, f"conntrack --create {attempt}")
+
+        site.maintenance = {flow.node for flow in clients.flows}
+        site.publish()
+        await asyncio.sleep(5)
+        clients.check()
+        for ip in app.ips:
+            new = Flow(ip, TCP, (str(client_address(ip.version, CLIENTS[0])), 40_001))
+            clients.open(new)
+            assert new.node not in site.maintenance
+
+    with ExitStack() as stack:
+        scripts.run(KernelSite.layout(3), script, seed=0)

@@ -62,6 +62,11 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
         """Whether the connection was closed or reset."""
         return self.state in _ENDED
 
+    @property
+    def opening(self) -> bool:
+        """Whether the connection's handshake is incomplete. conntrack keeps one that has failed for up to two minutes."""
+        return self.state.startswith("SYN")
+
     def bucket(self, *, by_client: bool) -> int:
         """Return the last byte of the client's port, or of its IP for UDP, whose fragments have no ports, and for affinity."""
         by_address = by_client or self.protocol == "udp"

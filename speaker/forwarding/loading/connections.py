@@ -12,19 +12,23 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass
-from typing import Final
+from types import MappingProxyType
+from typing import Final, TypeAlias
 
 from config.model import IPAddress
 from config.networks import Network
 from metallb_py.kernel.host import Conntrack, NftTable
 from metallb_py.kernel.netfilter.flows import Flow
-from speaker.decide.buckets import BucketSet
+from speaker.decide.buckets import NONE, BucketSet
 from speaker.forwarding.next_hops import Policies
 from speaker.forwarding.rules import connection_sets
 from speaker.rule_loading.pod_networks import NetworkSet
 
 ELEMENTS_AT_ONCE: Final = 5000
 """How many go into one commit. A change of the rules waits for at most one such commit."""
+
+Buckets: TypeAlias = Mapping[IPAddress, BucketSet]
+_NO_BUCKETS: Final[Buckets] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +49,19 @@ class Connections:
             in_use.update(flow.address for flow in flows if not flow.ended)
         return frozenset(in_use)
 
-    async def seed(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> None:
-        """Copy the open connections in these hash buckets from conntrack into the nftables sets."""
+    async def seed(self, buckets: Buckets, policies: Policies, fresh: Buckets = _NO_BUCKETS) -> None:
+        """Copy the open connections in these hash buckets from conntrack into the nftables sets.
+
+        In the `fresh` buckets, clients have sent this node no SYN lately that the rules have not recorded. Any other handshake
+        there has failed, and is left out: its client may have reused the ports for a connection to another node.
+        """
         elements: dict[str, list[str]] = defaultdict(list)
         async for flows in self._flows_to(buckets):
             for flow in flows:
                 policy = policies[flow.address]
-                if not flow.ended and flow.bucket(by_client=policy.by_client) in buckets[flow.address]:
+                bucket = flow.bucket(by_client=policy.by_client)
+                has_failed = flow.opening and bucket in fresh.get(flow.address, NONE)
+                if bucket in buckets[flow.address] and not flow.ended and not has_failed:
                     name, element = connection_sets.element(flow, policy)
                     elements[name].append(element)
             full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
@@ -60,7 +70,7 @@ class Connections:
         for name, batch in elements.items():
             await self.table.add(name, batch)
 
-    async def count(self, buckets: Mapping[IPAddress, BucketSet], policies: Policies) -> dict[IPAddress, Counter[int]]:
+    async def count(self, buckets: Buckets, policies: Policies) -> dict[IPAddress, Counter[int]]:
         """Count the live connections in each of these hash buckets: those in conntrack that have had recent packets.
 
         The same pass cleans the sets. The rules see only the client's packets, so they miss a reset that the server sends.

@@ -230,8 +230,9 @@ class Loader:
         seeding = self._seeding  # If the table is lost meanwhile, this reading must not count for the next one.
         if unseeded := seeding.begin_reading():
             recorded = seeding.recorded
+            fresh = self._request.fresh
             connections = await self._connections()
-            await connections.seed(unseeded, recorded)
+            await connections.seed(unseeded, recorded, fresh)
             seeding.end_reading()
             self._update_job.wake.set()
 

@@ -98,7 +98,7 @@ def _forget_on_port_reuse(fingerprint: str) -> str:
 
 def element(flow: Flow, policy: Policy) -> tuple[str, str]:
     """Return the name of the nftables set, and the element to add, for a connection that was read from conntrack."""
-    if flow.state.startswith("SYN"):
+    if flow.opening:
         name = "opening"
     elif flow.state in _CLOSING_STATES:
         name = "closing"
