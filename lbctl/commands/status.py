@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from lbctl.analysis.addresses.pools import NO_POOL
+from lbctl.analysis.daemons import rollout
 from lbctl.analysis.outages import availability
 from lbctl.analysis.overview import Overview, explanations, overview
 from lbctl.facts import collect, connect, installation
@@ -131,12 +132,17 @@ def _wait_and_show(options: argparse.Namespace) -> int:
 
     async def wait_for_rollout(client: KubeClient, login: Credentials) -> int:
         namespace = options.metallb_namespace or await installation.find(client, login.namespace())
-        await wait.run(client, namespace, timeout_s)
+        await wait.run(client, namespace, deadline - time.monotonic())
         return EXIT_OK
 
     connect.run("status", wait_for_rollout, options)
-    if not wait.awaited and not wait.stalled:
-        return _show(choose_settled(_samples(options, deadline)), options)
+    while not wait.awaited and not wait.stalled:
+        facts = choose_settled(_samples(options, deadline))
+        # The wait leaves out the nodes that are down. One of them may have returned since, and be starting its speaker.
+        is_starting = bool(rollout.awaited(facts, workloads=None))
+        if not is_starting or time.monotonic() >= deadline:
+            return _show(facts, options)
+        connect.run("status", wait_for_rollout, options)
     _show(_collect(options), options)
     reasons = [f"{finding.code}: {finding.text}. {finding.remedy}" for finding in wait.stalled]
     timed_out = f"timed out after {timeout_s:g} s; {'; '.join(wait.awaited)}"

@@ -5,10 +5,11 @@ The test writes the statuses that Kubernetes' controllers would.
 
 import asyncio
 import json
+import threading
 
 import pytest
 
-from lab.waiting import until
+from lab.waiting import TIMEOUT_S, until
 from lbctl import rollout_wait
 from lbctl.__main__ import main
 from lbctl.commands import status
@@ -114,6 +115,35 @@ async def test_a_rollout_that_a_node_stalls_ends_the_wait_with_the_remedy(cluste
     last_line = capsys.readouterr().err.splitlines()[-1]
     assert last_line.startswith("lbctl status: LB155: ")
     assert f"kubectl --kubeconfig={cluster.server.kubeconfig} patch daemonset/speaker" in last_line
+
+
+async def test_the_speaker_of_a_node_that_returns_meanwhile_is_waited_for(cluster, capsys, monkeypatch):
+    def ready(value):
+        return {"conditions": [{"type": "Ready", "status": value}]}
+
+    await create_ready_pods(cluster)
+    await cluster.client.create(NODES, {"metadata": {"name": "n1"}, "status": ready("Unknown")})
+    await cluster.set_status(PODS, "speaker", **ready("False"))
+    has_returned = threading.Event()
+    is_settling = threading.Event()
+    samples = status._samples
+
+    def samples_after_the_return(*arguments):
+        is_settling.set()
+        has_returned.wait(TIMEOUT_S)
+        return samples(*arguments)
+
+    monkeypatch.setattr(status, "SETTLE_S", 0.1)
+    monkeypatch.setattr(status, "_samples", samples_after_the_return)
+    waiting = asyncio.create_task(run_status(cluster, "--wait", "-o", "json"))
+    await until(is_settling.is_set, "the first wait to end")
+    await cluster.client.patch(NODES, "n1", {"status": ready("True")}, subresource="status")
+    has_returned.set()
+    await until(lambda: waiting.done() or "speakers: 0 of 1 ready" in capsys.readouterr().err, "the second wait")
+    assert not waiting.done()
+    await cluster.set_status(PODS, "speaker", **READY)
+    await waiting
+    assert json.loads(capsys.readouterr().out)["speakers"] == "1 of 1 ready"
 
 
 async def test_a_reader_waits_for_the_pods_and_is_told_so(cluster, capsys):
