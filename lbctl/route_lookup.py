@@ -66,7 +66,8 @@ class Lookup:
             return
         if self.survey is None:
             nor_service = f", nor Service {self.subject.or_service}" if self.subject.or_service else ""
-            self.not_found = f"{kind} {namespace}/{name} not found{nor_service}; check the namespace (-n)."
+            or_crds = "" if kind == "Ingress" else ", and that its CRD is installed"
+            self.not_found = f"{kind} {namespace}/{name} not found{nor_service}; check the namespace (-n){or_crds}."
 
     async def _complete(self, client: KubeClient, facts: Facts, namespace: str) -> Facts:
         if self.survey is None:

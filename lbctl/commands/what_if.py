@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from config.text import join_limited, quoted
 from lbctl import applications
+from lbctl.analysis.daemons import causes
 from lbctl.analysis.outages.forecast import Forecast, Kind, forecast
 from lbctl.analysis.outages.limits import UNKNOWN
 from lbctl.analysis.planners.changes import NODE_STATES, outcome, with_node
@@ -132,6 +133,8 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
         resources = " and ".join(running.forbidden)
         warning = f"warning: no permission to list {resources} in all namespaces; grant that with a ClusterRole"
         print(format_message(warning), file=sys.stderr)
+    for finding in causes.nodes_down(facts):
+        print(format_message(f"warning: {finding.text}, so these are the costs of a further failure"), file=sys.stderr)
     if predicted is None:
         collect.print_sources(facts, EXIT_ERROR, options)
         raise CommandError("a forecast needs to list all Services, EndpointSlices, Nodes, Namespaces and configuration")

@@ -30,6 +30,8 @@ class ServiceAccount:
     """The RBAC permission that a user needs to create its token."""
     manifest: str
     """The file that defines it."""
+    helm_value: str = ""
+    """The value with which the chart creates it, if it does not by default."""
 
 
 STATUS_READER: Final = ServiceAccount("status-reader", "create on serviceaccounts/token", "manifests/base/15-reader.yaml")
@@ -147,7 +149,8 @@ def token_error(error: KubeError, lb_namespace: str, account: ServiceAccount) ->
         case Forbidden():
             return f"no permission to create a token for ServiceAccount {account.name} ({account.permission})"
         case NotFound():
-            return f"ServiceAccount {lb_namespace}/{account.name} not found; apply {account.manifest}"
+            with_helm = f", or set the Helm value {account.helm_value}" if account.helm_value else ""
+            return f"ServiceAccount {lb_namespace}/{account.name} not found; apply {account.manifest}{with_helm}"
         case _:
             return sanitize(error.message, MESSAGE_MAX)
 

@@ -19,7 +19,7 @@ from metallb_py.kube.errors import Forbidden, KubeError, NotFound
 from metallb_py.status.speaker import SpeakerStatus
 
 PROBER: Final = ServiceAccount(
-    "network-asker", "Role asker of manifests/components/asking", "manifests/components/asking/asker.yaml"
+    "network-asker", "Role asker of manifests/components/asking", "manifests/components/asking/asker.yaml", "rbac.asking=true"
 )
 TIMEOUT_S: Final = 15.0
 

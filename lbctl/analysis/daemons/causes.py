@@ -185,6 +185,11 @@ def in_rollout(facts: Facts) -> frozenset[str]:
     return frozenset(node for node, cause in visible(facts).items() if cause.code == "LB156")
 
 
+def nodes_down(facts: Facts) -> list[Finding]:
+    """Return a finding for each speaker's node that is NotReady or does not answer."""
+    return [cause for cause in visible(facts).values() if cause.code == "LB057"]
+
+
 def _bind_error(name: str, status: SpeakerStatus) -> Finding | None:
     error = None if status.gossip is None else status.gossip.bind_error
     if error is None:

@@ -139,6 +139,7 @@ async def test_explain_follows_an_ingress_to_its_backend(cluster: Cluster, shop)
 
     for verb in ("explain", "probe"):
         await expect(f"{verb} ingress/shpo", 1, "Ingress default/shpo not found, nor Service ingress/shpo")
+        await expect(f"{verb} httproute/shop", 1, "its CRD is installed")
         await expect(f"{verb} httproute/shop -n team", 1, "HTTPRoute team/shop not found")
     await expect("explain ingress/shop", 1, "Ingress default/shop has no address")
     await expect("probe ingress/shop", 1, "no request was sent")
@@ -294,6 +295,21 @@ async def test_a_change_is_shown_before_it_is_made(
     assert "pool.yaml:1: is not a Kubernetes object" in " ".join(capsys.readouterr().err.split())
     assert await lbctl("what-if", "node", "n9", "down", *where) == 2
     assert "node n9 not found" in capsys.readouterr().err
+
+
+async def test_what_if_says_that_a_node_is_already_down(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    what_if = ("what-if", "--kubeconfig", str(cluster.server.kubeconfig))
+    await lbctl(*what_if)
+    assert "further failure" not in " ".join(capsys.readouterr().err.split())
+
+    status = {"conditions": [{"type": "Ready", "status": "Unknown"}]}
+    await cluster.client.create(NODES, {"metadata": {"name": "dead"}, "status": status})
+    spec = {"nodeName": "dead", "containers": [{"name": "speaker", "image": "i"}]}
+    pod = {"metadata": {"name": "dead", "labels": {"component": "speaker"}}, "spec": spec}
+    await cluster.client.create(PODS, pod, namespace=NAMESPACE)
+    await lbctl(*what_if)
+    warnings = " ".join(capsys.readouterr().err.split())
+    assert "node dead is NotReady: Unknown, so these are the costs of a further failure" in warnings
 
 
 async def test_what_if_reads_ingresses_and_names_what_it_cannot_know(
