@@ -24,7 +24,9 @@ def main(arguments: Sequence[str]) -> int:
         _report(error, "Nothing was changed.")
         return 2
     if asked.dry_run:
-        shell.step("Dry run: nothing was changed")
+        shell.step(
+            "Dry run: nothing was changed, and no image was built. If the source has changed, a real run replaces the Pods"
+        )
         return 0
     try:
         if isinstance(checked, image_only.Delivery):
