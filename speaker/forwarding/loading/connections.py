@@ -52,8 +52,8 @@ class Connections:
     async def seed(self, buckets: Buckets, policies: Policies, fresh: Buckets = _NO_BUCKETS) -> None:
         """Copy the open connections in these hash buckets from conntrack into the nftables sets.
 
-        In the `fresh` buckets, clients have sent this node no SYN lately that the rules have not recorded. Any other handshake
-        there has failed, and is left out: its client may have reused the ports for a connection to another node.
+        In the `fresh` buckets, the rules have recorded since this node became their holder. So a handshake that they lack
+        counts as failed, and is left out: its client may have reused the ports for a connection to another node.
         """
         elements: dict[str, list[str]] = defaultdict(list)
         async for flows in self._flows_to(buckets):
