@@ -27,8 +27,8 @@ from speaker.rule_loading.pod_networks import NetworkSet
 ELEMENTS_AT_ONCE: Final = 5000
 """How many go into one commit. A change of the rules waits for at most one such commit."""
 
-Buckets: TypeAlias = Mapping[IPAddress, BucketSet]
-_NO_BUCKETS: Final[Buckets] = MappingProxyType({})
+BucketsByIp: TypeAlias = Mapping[IPAddress, BucketSet]
+_NO_BUCKETS: Final[BucketsByIp] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Connections:
             in_use.update(flow.address for flow in flows if not flow.ended)
         return frozenset(in_use)
 
-    async def seed(self, buckets: Buckets, policies: Policies, fresh: Buckets = _NO_BUCKETS) -> None:
+    async def seed(self, buckets: BucketsByIp, policies: Policies, fresh: BucketsByIp = _NO_BUCKETS) -> None:
         """Copy the open connections in these hash buckets from conntrack into the nftables sets.
 
         In the `fresh` buckets, the rules have recorded since this node became their holder. So a handshake that they lack
@@ -70,7 +70,7 @@ class Connections:
         for name, batch in elements.items():
             await self.table.add(name, batch)
 
-    async def count(self, buckets: Buckets, policies: Policies) -> dict[IPAddress, Counter[int]]:
+    async def count(self, buckets: BucketsByIp, policies: Policies) -> dict[IPAddress, Counter[int]]:
         """Count the live connections in each of these hash buckets: those in conntrack that have had recent packets.
 
         The same pass cleans the sets. The rules see only the client's packets, so they miss a reset that the server sends.
