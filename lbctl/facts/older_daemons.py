@@ -12,6 +12,7 @@ from metallb_py.status.bgp import BgpStatus, PeerProblem
 from metallb_py.status.controller import ControllerStatus
 from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
+from metallb_py.status.steering import SteeringStatus
 from speaker.decide.reason import Reason
 from speaker.rule_loading.pod_networks import bypassing_cni
 
@@ -43,8 +44,9 @@ def complete(status: ControllerStatus | SpeakerStatus) -> None:
 
 def _complete_steering(status: SpeakerStatus) -> None:
     """Up to 0.12, only a speaker's list of interfaces shows its CNI."""
-    if status.steering and status.steering.bypassing_cni is None and status.routing is not None:
-        status.steering.bypassing_cni = bypassing_cni(status.routing.links)
+    steering = status.steering
+    if isinstance(steering, SteeringStatus) and steering.bypassing_cni is None and status.routing is not None:
+        steering.bypassing_cni = bypassing_cni(status.routing.links)
 
 
 def _complete_controller(status: ControllerStatus) -> None:

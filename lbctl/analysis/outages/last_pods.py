@@ -233,7 +233,7 @@ def _results(term: NodeSelectorTerm, node: objects.Node) -> Iterator[bool]:
 
 def _holds(requirement: NodeRequirement, labels: Mapping[str, str]) -> bool:
     operator = requirement.operator
-    if operator not in ("Gt", "Lt"):
+    if operator != "Gt" and operator != "Lt":  # noqa: PLR1714 - mypy 2.4 does not narrow `not in`.
         return matches(Selector((Requirement(requirement.key, operator, frozenset(requirement.values)),)), labels)
     try:
         difference = int(labels[requirement.key]) - int(requirement.values[0])

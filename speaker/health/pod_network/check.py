@@ -122,7 +122,8 @@ class PodNetworkCheck:
         has_only_silence = self._silent and not self._answering
         asked = self._next_nodes(targets) if has_only_silence else []
         pods = [ip_address(pod.address) for pod in self._pinged]
-        hosts = filter(None, map(targets.host_of, self._compared.values()))
+        known_hosts = map(targets.host_of, self._compared.values())
+        hosts = [host for host in known_hosts if host is not None]
         return Round(list(dict.fromkeys([*pods, *hosts])), asked)
 
     def report_for(self, asker: NodeName) -> PodNetworkReport | None:
