@@ -1,0 +1,21 @@
+about: >-
+  A node dies that alone has Pods of both Services on a shared Local IP. It is not on that IP's network, but the speakers
+  take it for the only possible announcer. So they spare its DNS Pod, and cluster IPs wait for Kubernetes.
+fails_with: 'ordinary poweroff: layer 2 requests fail'
+sequential: true
+seed: 672403831
+layout:
+  nodes: 4
+  recommended: true
+  ips:
+  - host: 94
+    mode: layer2-second
+    policy: Local
+    workloads: [dns, web]
+  mail_on: n4
+  web_on: [n2, n4]
+  second_network: [n1, n4]
+  inside_clients: [n4]
+events:
+- {event: ToggleWebPod, node: n4}
+- {event: PowerOff, node: n2, seconds: 29.9, halt_s: 2}
