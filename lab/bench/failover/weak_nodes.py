@@ -145,7 +145,9 @@ async def _install(where: Paths, product: str) -> None:
 
 
 def _backs_off(lab: Handle) -> bool:
-    logs = lab.paths.logs.glob(f"{SYSTEM}_speaker-*")
+    """Return whether a running speaker uses a slower profile. The logs of replaced speakers are still there."""
+    names = [pod["name"] for pod in lab.pods("speaker-")]
+    logs = [log for name in names for log in lab.paths.logs.glob(f"{SYSTEM}_{name}_*")]
     return any(shows_backoff(log.read_text(encoding="utf-8")) for log in logs)
 
 
