@@ -7,6 +7,7 @@ kube-controller-manager.
 # ruff: noqa: T201
 
 import errno
+import json
 import os
 import socket
 import time
@@ -19,7 +20,7 @@ from scapy.layers.inet import IP
 from scapy.layers.l2 import Ether
 
 from lab.clients.kubectl import CommandError
-from lab.cluster import binaries, handle
+from lab.cluster import binaries, handle, images
 from lab.harness import events, testbed
 from lab.harness.client import clean_for_s
 from lab.harness.connections import Connections
@@ -29,9 +30,11 @@ from lab.network.topology import CLIENT, POD_NETWORK
 from lab.observation import port_security
 from lab.observation.port_security import Offence
 from lab.waiting import wait_for
+from tests.cluster.clones import clone_for, next_build
 from tests.support.downloads import CNI, KUBERNETES, PROXY_MODE
 from tests.support.marks import long
 from tests.support.programs import skip_if_missing
+from tools.release.files import File
 
 STRICT = ("recommended", "strict-network")
 DIRECT = "direct-l2-local"
@@ -226,3 +229,16 @@ def test_no_node_sends_a_foreign_frame_and_outages_stay_short(stacked_cluster, t
     assert not left_rules
     for target in ("l2-local", "l2-cluster", DIRECT):
         assert 0 < lost_s[target] <= POWER_CUT_S
+
+
+def test_the_first_deployment_with_the_variable_sets_up_all_speakers(shared_cluster, empty_cluster, tmp_path):
+    shared_cluster.require_admission_policies()
+    clone = clone_for(empty_cluster, tmp_path / "clone")
+    next_build(clone, images.current(), {"build": File(b"strict")})
+
+    clone.deploy('NODES="n1 n2 n3" POOL=192.168.20.20-192.168.20.99 BUILDER=docker STRICT_NETWORK=1')
+
+    results = json.loads(empty_cluster.lbctl("doctor", "--output=json").stdout)
+    statuses = {result["claim"]: result["status"] for result in results}
+    assert statuses["all speakers are set up for a strict network"] == "OK"
+    assert empty_cluster.curl(empty_cluster.deploy_web())
