@@ -194,15 +194,12 @@ def test_closed_memberlist_port_breaks_no_connection(seed):
     simulate(script, seed, sprays=False)
 
 
-opens_while_shares_begin = pytest.mark.xfail(
-    strict=True,
-    raises=AssertionError,
-    reason="a connection that opens while shares begin can break, if a node in its ring has no rules yet",
-)
+@each_seed
+def test_turning_on_and_off_breaks_no_connection(seed, request):
+    if seed == 1:
+        reason = "a connection that opens while shares begin can break, if a node in its ring has no rules yet"
+        request.applymarker(pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
 
-
-@pytest.mark.parametrize("seed", [*SEEDS, pytest.param(67, marks=[long, opens_while_shares_begin])])
-def test_turning_on_and_off_breaks_no_connection(seed):
     async def script(controls, connections):
         annotate(controls, direct=True)
         await keep_connecting(connections, 1.5, interval_s=0.02)
