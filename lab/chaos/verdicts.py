@@ -15,6 +15,8 @@ import msgspec
 from lab.observation.frames import Frame
 
 MIN_SAMPLES: Final = 8
+DESCRIPTOR_WINDOW_S: Final = 65.0
+"""The shortest span for a median of descriptors: more than twice the 30 s for which a daemon keeps idle API connections."""
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -142,7 +144,11 @@ def growth(samples: Iterable[Sample], allowed: GrowthLimits) -> list[str]:
             if len(series) < MIN_SAMPLES:
                 continue
             was = max(series[: len(series) // 2])
-            now = statistics.median(series[-(len(series) // 4) :])
+            recent = len(series) // 4
+            if what == "descriptors":
+                in_window = [sample for sample in life if life[-1].at - sample.at <= DESCRIPTOR_WINDOW_S]
+                recent = max(recent, len(in_window))
+            now = statistics.median(series[-recent:])
             if now - was > getattr(allowed, what):
                 found.append(f"{name} (process {pid}): {what} grew from {was:g} to {now:g}")
     return found

@@ -144,7 +144,7 @@ def test_an_address_that_changed_or_went_is_lost() -> None:
 def samples(name: str = "speaker", pid: int = 1, *, rss: float = 0, descriptors: float = 0, count: int = 20) -> list[Sample]:
     return [
         Sample(
-            at=float(at),
+            at=15.0 * at,
             name=name,
             pid=pid,
             rss_kib=90_000 + int(rss * at),
@@ -165,6 +165,16 @@ def test_growth_check_ignores_steady_and_restarted_processes() -> None:
         series = [msgspec.structs.replace(each, descriptors=5) if at in dip else each for at, each in enumerate(samples())]
         assert verdicts.growth(series, allowed) == []
     assert verdicts.growth([*samples(pid=1, rss=200, count=7), *samples(pid=2, rss=200, count=7)], allowed) == []
+
+
+def test_growth_check_tells_idle_api_connections_from_a_leak() -> None:
+    def findings(counts):
+        (first,) = samples(count=1)
+        life = [msgspec.structs.replace(first, at=5.0 * at, descriptors=count) for at, count in enumerate(counts)]
+        return verdicts.growth(life, GrowthLimits())
+
+    assert findings([29] * 12 + [46] * 6) == []
+    assert findings([29] * 12 + [46] * 8) == ["speaker (process 1): descriptors grew from 29 to 46"]
 
 
 @pytest.mark.parametrize(
