@@ -18,7 +18,7 @@ from config.lb_class import serves as serves_class
 from config.model import NodeName, ServiceKey
 from config.text import sanitize
 from metallb_py.kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
-from speaker.bgp.advertising.replacements import replacements
+from speaker.bgp.advertising.replacements import peers_with_router_down, replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import ANNOTATION, Scope
 from speaker.decide.serving import Via, serves
@@ -182,25 +182,34 @@ class PodSelection:
         has_sharers = served is not None and served.services != {key}
         together = " together with the Services that share its IP" if has_sharers else ""
 
-        def takes_over(via: Via, node: NodeName) -> bool:
-            is_terminating = node in service.terminating_nodes
-            has_all_pods = node in service.ready_nodes and (served is None or node in served.also_on)
-            if node in self._lost or is_terminating or not has_all_pods:
+        def can_serve(via: Via, node: NodeName) -> bool:
+            has_lasting_pod = node in service.ready_nodes and node not in service.terminating_nodes
+            if node in self._lost or not has_lasting_pod:
                 return False
             return all(serves(node, address, self._world, via) for address in service.addresses)
+
+        def takes_over(via: Via, node: NodeName) -> bool:
+            has_all_pods = served is None or node in served.also_on
+            return has_all_pods and can_serve(via, node)
 
         # replacements() checks the session with each router itself.
         replacement_by_peer = replacements(service, cluster, self._node, partial(takes_over, Via.ANY))
         for peer, replacement in replacement_by_peer.items():
-            if replacement is None:
+            if replacement is None and peer not in peers_with_router_down(cluster, self._node):
                 return f"to BGPPeer {peer}{together}"
         match = election.match_advertisements(service, cluster)
         if isinstance(match, election.Ineligible):
             return ""
         selected = election.cluster_index(cluster).selected_nodes
-        announces = any(self._node in selected[advertisement.name] for advertisement in match.advertisements)
-        has_successor = any(takes_over(Via.LAYER2, node) for node in election.eligible_nodes(match, service, cluster))
-        return f"in layer 2{together}" if announces and not has_successor else ""
+        names = [advertisement.name for advertisement in match.advertisements if self._node in selected[advertisement.name]]
+        if not names:
+            return ""
+        # A node without an interface has left the IP to another already, even if that one lacks Pods of its other Services.
+        health = cluster.last_health(self._node)
+        lacked_interface = health is not None and health.lacks_interface(service.addresses, names)
+        is_successor = can_serve if lacked_interface else takes_over
+        has_successor = any(is_successor(Via.LAYER2, node) for node in election.eligible_nodes(match, service, cluster))
+        return "" if has_successor else f"in layer 2{together}"
 
 
 def pod_objection(candidate: Candidate, pod: Pod) -> str:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from binascii import crc_hqx
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, IntEnum, StrEnum, auto
 from functools import lru_cache
 from ipaddress import ip_network
+from itertools import product
 from types import MappingProxyType
 from typing import Final
 
@@ -170,7 +171,7 @@ UNRELIABLE_LINK: Final = Fault(Check.UNREACHABLE, recovering=True)
 def peer_id(name: PeerName) -> int:
     """Return a 16-bit hash of a BGPPeer's name, which would not fit into memberlist metadata.
 
-    A collision only keeps a route.
+    In a collision, both sessions seem to be down if one is.
     """
     return crc_hqx(name.encode(), 0)
 
@@ -321,6 +322,11 @@ class NodeHealth(msgspec.Struct, frozen=True):
         """Return the penalty of the worst fault that affects an IP."""
         faults = self.faults_for(address, advertisements)
         return max((fault.penalty for fault in faults), default=Penalty.NONE)
+
+    def lacks_interface(self, addresses: Iterable[IPAddress], advertisements: Iterable[str]) -> bool:
+        """Return whether the node has no interface for any of the IPs under these L2Advertisements, even without carrier."""
+        scopes = product(addresses, advertisements)
+        return all(Fault(Check.NO_INTERFACE, OFF_LINK[address.version], name) in self.faults for address, name in scopes)
 
     def address_in(self, network: Network) -> IPAddress | None:
         """Return the node's own address in a subnet."""

@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from config.model import NodeName
+from config.model import NodeName, PeerName
 from config.model import Peer as BgpPeer
 from config.selectors import selects
 from speaker.decide.election import cluster_index
@@ -556,6 +556,22 @@ def routes_at(router: BgpPeer, node: NodeName, cluster: Cluster) -> Routes:
     if peer_id(router.name) not in health.peers_down:
         return Routes.LIVE
     return Routes.RETAINED if _retains(router, node, cluster) else Routes.NONE
+
+
+def departed_health(before: Cluster, members: AbstractSet[NodeName] | None, nodes: Collection[NodeName]) -> Health:
+    """Return `Cluster.departed` for the snapshot that follows `before`, and has these members and Nodes."""
+    reported = {**before.departed, **before.health}
+    gone = reported.keys() - (members or NO_NODES)
+    return {node: reported[node] for node in sorted(gone) if node in nodes}
+
+
+def lacked_session(router: PeerName, node: NodeName, cluster: Cluster) -> bool:
+    """Return whether a node's last report has a BGP session down, for another reason than a restart of its speaker."""
+    health = cluster.last_health(node)
+    if health is None:
+        return False
+    down = health.restart.peers_down_before if _is_between_sessions(health) else health.peers_down
+    return peer_id(router) in down
 
 
 def session_facts(health: NodeHealth) -> tuple[object, ...]:

@@ -30,7 +30,7 @@ import msgspec
 from config.model import EMPTY, Config, InterfaceName, IPAddress, NodeName, PoolName, ServiceKey
 from config.networks import Network
 from config.transfer import TransferState
-from speaker.decide.health import IGNORED, Health
+from speaker.decide.health import IGNORED, Health, NodeHealth
 
 NO_LABELS: Final[Mapping[str, str]] = MappingProxyType({})
 NO_NODES: Final = frozenset[NodeName]()
@@ -331,6 +331,12 @@ class Cluster(msgspec.Struct, frozen=True, eq=False):
     """The non-members whose BGP sessions probably work. Speakers differ in this, so no layer 2 election uses it."""
     crashed: frozenset[NodeName] = NO_NODES
     """The nodes whose speaker has crashed lately. Speakers differ in this too."""
+    departed: Health = msgspec.field(default_factory=lambda: IGNORED)
+    """The last health of the Nodes that are no longer members. A speaker that has started since lacks it."""
+
+    def last_health(self, node: NodeName) -> NodeHealth | None:
+        """Return what a node has last reported, even if it is gone. Speakers differ in this, so no election uses it."""
+        return self.health.get(node) or self.departed.get(node)
 
 
 class World(msgspec.Struct, frozen=True, eq=False, weakref=True):

@@ -42,6 +42,7 @@ from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.store import Store
 from speaker.decide import affected, interfaces, penalties, sharing
 from speaker.decide.backlog import Changes
+from speaker.decide.peer_table import departed_health
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.decide.world import NO_LABELS, NO_NODES, NO_WEIGHTS, Cluster, Link, Node, Service, Speakers, TrafficPolicy, World
 from speaker.inputs.stores import (
@@ -248,6 +249,7 @@ class Observer:
             speakers.health,
             speakers.may_advertise,
             speakers.crashed,
+            departed_health(before, speakers.members, nodes),
         )
 
     def _nodes(self, before: Mapping[NodeName, Node], stale: Collection[str]) -> Mapping[NodeName, Node]:

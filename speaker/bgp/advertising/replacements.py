@@ -10,7 +10,7 @@ from config.model import NodeName, Peer, PeerName
 from speaker.bgp.advertising.eligibility import applicable_advertisements, includes_peer, listed_peers, peers_of_node
 from speaker.decide import election
 from speaker.decide.election import Ineligible
-from speaker.decide.peer_table import Routes, routes_at
+from speaker.decide.peer_table import Routes, lacked_session, routes_at
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
@@ -47,6 +47,25 @@ def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName
             if routes_at(peer, node, cluster) is not Routes.NONE:
                 sessions.setdefault(router_of(peer), []).append((node, peer.name))
     return sessions
+
+
+@lru_cache(maxsize=2)
+def peers_with_router_down(cluster: Cluster, node: NodeName) -> frozenset[PeerName]:
+    """Return the BGPPeers of a node whose router has no session with it, nor with any of the other nodes that peer with it.
+
+    If no other node does, the router does not count as down: the fault may be the node's own, and end at any moment.
+    """
+    lacking = set()
+    working = set()
+    for other in cluster.health.keys() - {node}:
+        for peer in peers_of_node(cluster, other):
+            if lacked_session(peer.name, other, cluster):
+                lacking.add(router_of(peer))
+            else:
+                working.add(router_of(peer))
+    down = lacking - working
+    own_down = [peer for peer in peers_of_node(cluster, node) if lacked_session(peer.name, node, cluster)]
+    return frozenset(peer.name for peer in own_down if router_of(peer) in down)
 
 
 def replacements(

@@ -12,8 +12,9 @@ from metallb_py.kube import resources
 from metallb_py.kube.objects import SERVICE_NAME_LABEL, EndpointSlice, Service
 from speaker import lost_pods
 from speaker.decide.failover_scope import Scope
-from speaker.decide.health import Check, Fault, NodeHealth
-from speaker.decide.world import Node, TrafficPolicy, World
+from speaker.decide.health import BgpRestart, Check, Fault, NodeHealth, Restart, peer_id
+from speaker.decide.peer_table import departed_health
+from speaker.decide.world import Cluster, Node, TrafficPolicy, World
 from speaker.failover.routed import HTTP_ROUTES, backends
 from speaker.lost_pods import ANNOTATION, Candidate, PodSelection
 from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement, labelled
@@ -144,6 +145,73 @@ def test_a_pod_stays_ready_if_no_live_node_could_announce_its_ip_instead(
     world = a_world("", announced, members="n2 n3 n9", config=config, node=known)
     (found,) = candidates(service("a", "n1 n2 n9"), world=replace(world, cluster=replace(world.cluster, health=health)))
     assert found.objection == (where and f"Service shop/a has no ready endpoint on a live node that may announce it {where}")
+
+
+UPLINK = (peer_id("uplink"),)
+UPLINK_DOWN = NodeHealth(bgp=True, peers_down=UPLINK)
+NO_INTERFACE = NodeHealth((Fault(Check.NO_INTERFACE, "0.0.0.0/0", "default"),))
+while_suspected_and_dead = pytest.mark.parametrize("is_member", [True, False])
+
+
+def is_spared(config, last_report, others, *sharers, is_member):
+    """`others` is the health of n2, which has the other Pod."""
+    announced = replace(a_service(policy=TrafficPolicy.LOCAL, ready_on="n1 n2"), key="shop/a")
+    known = {name: Node(name, {"name": name}) for name in ("n1", "n2")}
+    world = a_world("", announced, *sharers, members="n1 n2" if is_member else "n2", config=config, node=known)
+    if is_member:
+        cluster = replace(world.cluster, health={"n1": last_report, "n2": others})
+    else:
+        cluster = replace(world.cluster, health={"n2": others}, departed={"n1": last_report})
+    (found,) = candidates(service("a"), world=replace(world, cluster=cluster))
+    return bool(found.objection)
+
+
+@while_suspected_and_dead
+@pytest.mark.parametrize(
+    ("config", "last_report", "spared"),
+    [
+        (layer2("n1", "n2"), NO_INTERFACE, False),
+        (layer2("n1"), NO_INTERFACE, True),  # Its interface may return, and no other node can announce.
+        (layer2("n1", "n2"), NodeHealth((Fault(Check.NO_INTERFACE, "::/0", "default"),)), True),
+        (layer2("n1", "n2"), NodeHealth((Fault(Check.NO_INTERFACE, "0.0.0.0/0", "other"),)), True),
+        (layer2("n1", "n2"), NodeHealth((Fault(Check.NO_CARRIER, "0.0.0.0/0", "default"),)), True),
+    ],
+)
+def test_a_pod_is_not_spared_for_a_shared_ip_that_its_node_had_no_interface_for(config, last_report, spared, is_member):
+    mail = a_service("mail", policy=TrafficPolicy.LOCAL, ready_on="n1")
+    assert is_spared(config, last_report, NodeHealth(), mail, is_member=is_member) == spared
+
+
+@while_suspected_and_dead
+@pytest.mark.parametrize(
+    ("config", "last_report", "others", "spared"),
+    [
+        (bgp("n1", "n2"), UPLINK_DOWN, UPLINK_DOWN, False),
+        (bgp("n1", "n2"), NodeHealth(restart=Restart(bgp=BgpRestart.OPENING, peers_down_before=UPLINK)), UPLINK_DOWN, False),
+        (bgp("n1", "n2"), NodeHealth(peers_down=UPLINK, restart=Restart(bgp=BgpRestart.REOPENING)), UPLINK_DOWN, True),
+        (bgp("n1", "n2"), NodeHealth(bgp=True), UPLINK_DOWN, True),
+        (bgp("n1"), UPLINK_DOWN, NodeHealth(bgp=True), True),  # A pause may have ended its session for a moment.
+    ],
+)
+def test_a_pod_is_not_spared_for_a_router_that_is_down(config, last_report, others, spared, is_member):
+    assert is_spared(config, last_report, others, is_member=is_member) == spared
+
+
+@while_suspected_and_dead
+def test_a_pod_on_a_shared_ip_stays_ready_if_only_its_node_had_lost_the_session(is_member):
+    mail = a_service("mail", policy=TrafficPolicy.LOCAL, ready_on="n1")
+    assert is_spared(bgp("n1", "n2"), UPLINK_DOWN, NodeHealth(bgp=True), mail, is_member=is_member)
+
+
+def test_a_last_report_is_kept_until_the_node_returns_or_is_deleted():
+    report = NodeHealth(peers_down=UPLINK)
+    nodes = {"n1", "n2"}
+    departed = departed_health(Cluster(health={"n1": report, "n2": NodeHealth()}), {"n2"}, nodes)
+    assert departed == {"n1": report}
+    later = Cluster(departed=departed)
+    assert departed_health(later, {"n2"}, nodes) == departed
+    assert departed_health(later, {"n1", "n2"}, nodes) == {}
+    assert departed_health(later, {"n2"}, {"n2"}) == {}
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 about: >-
-  A node dies that alone has Pods of both Services on a shared Local IP. It is not on that IP's network, but the speakers
-  take it for the only possible announcer. So they spare its DNS Pod, and cluster IPs wait for Kubernetes.
-fails_with: 'ordinary poweroff: layer 2 requests fail'
+  A node dies that alone has Pods of both Services on a shared Local IP. It has no interface for that IP, so it was not the
+  announcer. Its DNS Pod is not spared, and cluster IPs do not wait for Kubernetes.
 sequential: true
 seed: 672403831
 layout:
