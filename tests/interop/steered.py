@@ -120,7 +120,8 @@ class Network:
                 await self.tables[node].check(forward_rules.render(policies))
                 if tracked := {ip: one for ip, one in policies.items() if one.inside}:
                     await self.tables[node].load(forward_rules.render_beside_inherited(tracked), partial=True)
-                    await Connections(self.tables[node], LINUX.conntrack, own_clients=()).seed({self.vip: ALL}, tracked)
+                    connections = Connections(self.tables[node], LINUX.conntrack, own_clients=())
+                    await connections.forget_ended(await connections.seed({self.vip: ALL}, tracked))
                 await self.tables[node].load(forward_rules.render(policies))
 
     async def load(self, node: str, table: Table, rules: Ruleset) -> None:

@@ -410,6 +410,34 @@ async def test_a_connection_that_the_holder_has_reset_does_not_hide_a_later_one(
     assert await ask(later) == "b"
 
 
+@both_families
+async def test_a_connection_that_ends_during_seeding_does_not_hide_a_later_one_with_its_ports(net: Network, monkeypatch):
+    lasting = await net.connect()
+    short = await net.connect(40_000)
+    assert await ask(short) == "a"
+    short.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    flows_to = LINUX.conntrack.flows_to
+
+    async def flows_before_the_reset(addresses):
+        async for flows in flows_to(addresses):
+            yield flows
+        short.close()
+        await until(lambda: "CLOSE" in run("a", "conntrack --dump"), "the reset")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(LINUX.conntrack, "flows_to", flows_before_the_reset)
+        await net.steer("ba", "a")
+    await net.steer("ba", "b")
+    net.announce("b")
+    run("a", "conntrack --delete --proto=tcp --state=CLOSE")  # It would expire in 10 s.
+    later = await net.connect(40_000)
+    assert await ask(later) == "b"
+
+    await net.steer("ab")
+    net.announce("a")
+    assert (await ask(later), await ask(lasting)) == ("b", "a")
+
+
 async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:
     await net.steer(THIRDS, has_shares=True)
     run("client", "sysctl -q net.ipv4.ip_no_pmtu_disc=1")

@@ -8,7 +8,7 @@ from speaker.decide.promises import PREEMPT_DELAY_S
 from speaker.subsystems.readiness import BGP_WAIT_S
 from tests.support.losses.allowed_losses import IDLE_MAX_S
 from tests.support.marks import LONG
-from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX
+from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX, Conntrack
 from tests.support.simulated_cluster.run import run_story
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import Controls, run, speaker_on
@@ -329,6 +329,35 @@ def test_one_speaker_that_cannot_steer_keeps_all_patient():
         assert owners.moves
 
     simulate(script, without_nft=["n2"])
+
+
+@pytest.mark.parametrize("direct", [False, True])
+def test_ports_that_become_free_during_seeding_can_be_reused_on_another_node(direct, monkeypatch):
+    async def script(controls, _owners, lasting):
+        first, _second = controls.nodes
+        short = Connections(controls, first_port=20_000)
+        short.connect(20)
+        flows_to = Conntrack.flows_to
+
+        async def flows_before_they_end(conntrack, addresses):
+            async for flows in flows_to(conntrack, addresses):
+                yield flows
+                if not short.open.keys().isdisjoint(conntrack._node.conntrack):
+                    short.close(conntrack._node)
+
+        monkeypatch.setattr(Conntrack, "flows_to", flows_before_they_end)
+        controls.set_maintenance(first)
+        await asyncio.sleep(5)
+        assert not short.open
+
+        later = Connections(controls, first_port=20_000)
+        later.connect(20)
+        controls.set_maintenance()
+        await asyncio.sleep(5)
+        assert not later.reset
+        assert not lasting.reset
+
+    simulate(script, TWO_NODES, direct=direct)
 
 
 def test_a_connection_that_was_once_idle_for_too_long_survives_the_next_move():

@@ -4,13 +4,15 @@ The forwarding rules recognise this node's connections by their *fingerprints*, 
 three sets: `opening` after a SYN, `open` afterwards, and `closing` after a FIN or RST. An element expires without packets.
 When an IP moves away, seed() fills the sets with the connections that are already open. count() then tells how many are left.
 
-A *flow* is a conntrack entry. Flows are read in batches, so memory does not grow with them.
+A *flow* is a conntrack entry. Flows are read in batches, so only their fingerprints take memory.
 """
 
 from __future__ import annotations
 
+import asyncio
+from array import array
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, TypeAlias
@@ -26,8 +28,12 @@ from speaker.rule_loading.pod_networks import NetworkSet
 
 ELEMENTS_AT_ONCE: Final = 5000
 """How many go into one commit. A change of the rules waits for at most one such commit."""
+LOOKUPS_AT_ONCE: Final = 500
+"""How many elements are looked up before other tasks may run."""
 
 BucketsByIp: TypeAlias = Mapping[IPAddress, BucketSet]
+Seeded: TypeAlias = Mapping[str, Sequence[int]]
+"""The fingerprints that were added to each set."""
 _NO_BUCKETS: Final[BucketsByIp] = MappingProxyType({})
 
 
@@ -49,13 +55,14 @@ class Connections:
             in_use.update(flow.address for flow in flows if not flow.ended)
         return frozenset(in_use)
 
-    async def seed(self, buckets: BucketsByIp, policies: Policies, fresh: BucketsByIp = _NO_BUCKETS) -> None:
-        """Copy the open connections in these hash buckets from conntrack into the nftables sets.
+    async def seed(self, buckets: BucketsByIp, policies: Policies, fresh: BucketsByIp = _NO_BUCKETS) -> Seeded:
+        """Copy the open connections in these hash buckets from conntrack into the nftables sets. Call forget_ended() next.
 
         In the `fresh` buckets, the rules have recorded since this node became their holder. So a handshake that they lack
         counts as failed, and is left out: its client may have reused the ports for a connection to another node.
         """
         elements: dict[str, list[str]] = defaultdict(list)
+        seeded: dict[str, array[int]] = defaultdict(lambda: array("L"))
         async for flows in self._flows_to(buckets):
             for flow in flows:
                 policy = policies[flow.address]
@@ -64,11 +71,28 @@ class Connections:
                 if bucket in buckets[flow.address] and not flow.ended and not has_failed:
                     name, element = connection_sets.element(flow, policy)
                     elements[name].append(element)
+                    seeded[name].append(connection_sets.fingerprint_in(element))
             full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
             for name in full_sets:
                 await self.table.add(name, elements.pop(name))
         for name, batch in elements.items():
             await self.table.add(name, batch)
+        return seeded
+
+    async def forget_ended(self, seeded: Seeded) -> None:
+        """Remove the connections that ended after conntrack had listed them, and before seed() added them.
+
+        No further packet would remove them, so they would claim a later connection that has their ports on another node.
+        """
+        for name in ("open", "opening"):
+            fingerprints = seeded.get(name, ())
+            ended: set[int] = set()
+            for start in range(0, len(fingerprints), LOOKUPS_AT_ONCE):
+                ended |= self.table.contains("closing", fingerprints[start : start + LOOKUPS_AT_ONCE])
+                await asyncio.sleep(0)
+            stale = self.table.contains(name, ended)
+            not_reopened = self.table.contains("closing", stale)  # A SYN may have come during the search.
+            await self.table.discard(name, not_reopened)
 
     async def count(self, buckets: BucketsByIp, policies: Policies) -> dict[IPAddress, Counter[int]]:
         """Count the live connections in each of these hash buckets: those in conntrack that have had recent packets.

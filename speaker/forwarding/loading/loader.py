@@ -232,9 +232,10 @@ class Loader:
             recorded = seeding.recorded
             fresh = self._request.fresh
             connections = await self._connections()
-            await connections.seed(unseeded, recorded, fresh)
+            seeded = await connections.seed(unseeded, recorded, fresh)
             seeding.end_reading()
             self._update_job.wake.set()
+            await connections.forget_ended(seeded)  # The next hops, and so an announcement, need not wait for this.
 
     async def _look_up(self) -> None:
         """Find out to which IPs this node has connections from before it began to forward."""

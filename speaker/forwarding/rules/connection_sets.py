@@ -108,6 +108,12 @@ def element(flow: Flow, policy: Policy) -> tuple[str, str]:
     return name, f"{flow.fingerprint} timeout {timeout_s}s"
 
 
+def fingerprint_in(set_element: str) -> int:
+    """Return the fingerprint in a result of element(), which is much faster than hashing the flow again."""
+    number, _, _ = set_element.partition(" ")
+    return int(number)
+
+
 def _idle_s(policy: Policy) -> int:
     """Return how long an open TCP connection stays in the set without packets."""
     return DIRECT_RETURN_IDLE_S if policy.has_shares else IDLE_S

@@ -34,7 +34,7 @@ class Connections:
     With `sprays`, a router chooses a next hop for every packet, and otherwise by the client's port.
     """
 
-    def __init__(self, controls: Controls, *, sprays: bool = False, protocol: str = "tcp") -> None:
+    def __init__(self, controls: Controls, *, sprays: bool = False, protocol: str = "tcp", first_port: int = 1024) -> None:
         self.sprays = sprays
         self.open: dict[Packet, Node] = {}
         self.reset: list[Reset] = []
@@ -45,7 +45,7 @@ class Connections:
         self._cluster = controls.cluster
         self._world = controls.world
         self._services = {service.addresses[0]: service for service in controls.cluster.services}
-        self._ports = count(1024, 7)
+        self._ports = count(first_port, 7)
         self._sending = controls.world.spawn(self._keep_sending())
 
     def connect(self, each: int = 4) -> None:
