@@ -18,9 +18,10 @@ from config.lb_class import serves as serves_class
 from config.model import NodeName, ServiceKey
 from config.text import sanitize
 from metallb_py.kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
-from speaker.bgp.advertising.replacements import peers_with_router_down, replacements
+from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
 from speaker.decide.failover_scope import ANNOTATION, Scope
+from speaker.decide.peer_table import lacked_sessions
 from speaker.decide.serving import Via, serves
 from speaker.decide.sharing import Group
 from speaker.decide.world import TrafficPolicy, World
@@ -192,10 +193,11 @@ class PodSelection:
             has_all_pods = served is None or node in served.also_on
             return has_all_pods and can_serve(via, node)
 
-        # replacements() checks the session with each router itself.
-        replacement_by_peer = replacements(service, cluster, self._node, partial(takes_over, Via.ANY))
+        # replacements() checks the session with each router itself. A replacement needs none that this node lacked too.
+        down = lacked_sessions(self._node, cluster)
+        replacement_by_peer = replacements(service, cluster, self._node, partial(takes_over, Via.ANY), down=down)
         for peer, replacement in replacement_by_peer.items():
-            if replacement is None and peer not in peers_with_router_down(cluster, self._node):
+            if replacement is None:
                 return f"to BGPPeer {peer}{together}"
         match = election.match_advertisements(service, cluster)
         if isinstance(match, election.Ineligible):

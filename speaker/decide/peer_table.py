@@ -565,13 +565,15 @@ def departed_health(before: Cluster, members: AbstractSet[NodeName] | None, node
     return {node: reported[node] for node in sorted(gone) if node in nodes}
 
 
-def lacked_session(router: PeerName, node: NodeName, cluster: Cluster) -> bool:
-    """Return whether a node's last report has a BGP session down, for another reason than a restart of its speaker."""
+def lacked_sessions(node: NodeName, cluster: Cluster) -> set[PeerName]:
+    """Return the BGPPeers whose session is down in a node's last report, for another reason than a restart of its speaker."""
     health = cluster.last_health(node)
     if health is None:
-        return False
+        return set()
     down = health.restart.peers_down_before if _is_between_sessions(health) else health.peers_down
-    return peer_id(router) in down
+    if not down:
+        return set()
+    return {router.name for router in cluster.config.all_peers if peer_id(router.name) in down}
 
 
 def session_facts(health: NodeHealth) -> tuple[object, ...]:

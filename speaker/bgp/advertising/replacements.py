@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -10,7 +10,7 @@ from config.model import NodeName, Peer, PeerName
 from speaker.bgp.advertising.eligibility import applicable_advertisements, includes_peer, listed_peers, peers_of_node
 from speaker.decide import election
 from speaker.decide.election import Ineligible
-from speaker.decide.peer_table import Routes, lacked_session, routes_at
+from speaker.decide.peer_table import Routes, routes_at
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 _HOSTNAME_LABEL: Final = "kubernetes.io/hostname"
@@ -33,48 +33,37 @@ def router_of(peer: Peer) -> object:
     return peer.interface, peer.port, peer.vrf, peer.peer_asn, frozenset(rack_selectors)
 
 
-@lru_cache(maxsize=2)
-def _sessions_by_router(cluster: Cluster) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
+@lru_cache(maxsize=4)
+def _sessions_by_router(cluster: Cluster, *, even_down: bool) -> Mapping[object, list[tuple[NodeName, PeerName]]]:
     """Return the sessions of each router as (node, BGPPeer), keyed by router_of().
 
-    Sessions that are reported down are left out, unless their routes are retained, and so are nodes that may advertise nothing.
+    Nodes that may advertise nothing are left out. Without `even_down`, so are the sessions that are reported down, unless
+    their routes are retained.
     """
     sessions: dict[object, list[tuple[NodeName, PeerName]]] = {}
     index = election.cluster_index(cluster)
     # A node in maintenance may still advertise an IP that no other node can serve.
     for node in (*index.candidates, *sorted(index.in_maintenance)):
         for peer in peers_of_node(cluster, node):
-            if routes_at(peer, node, cluster) is not Routes.NONE:
+            if even_down or routes_at(peer, node, cluster) is not Routes.NONE:
                 sessions.setdefault(router_of(peer), []).append((node, peer.name))
     return sessions
 
 
-@lru_cache(maxsize=2)
-def peers_with_router_down(cluster: Cluster, node: NodeName) -> frozenset[PeerName]:
-    """Return the BGPPeers of a node whose router has no session with it, nor with any of the other nodes that peer with it.
-
-    If no other node does, the router does not count as down: the fault may be the node's own, and end at any moment.
-    """
-    lacking = set()
-    working = set()
-    for other in cluster.health.keys() - {node}:
-        for peer in peers_of_node(cluster, other):
-            if lacked_session(peer.name, other, cluster):
-                lacking.add(router_of(peer))
-            else:
-                working.add(router_of(peer))
-    down = lacking - working
-    own_down = [peer for peer in peers_of_node(cluster, node) if lacked_session(peer.name, node, cluster)]
-    return frozenset(peer.name for peer in own_down if router_of(peer) in down)
-
-
 def replacements(
-    service: Service, cluster: Cluster, node: NodeName, accept: Callable[[NodeName], bool], *, lasting: bool = True
+    service: Service,
+    cluster: Cluster,
+    node: NodeName,
+    accept: Callable[[NodeName], bool],
+    *,
+    lasting: bool = True,
+    down: Container[PeerName] = (),
 ) -> Mapping[PeerName, NodeName | None]:
     """Map each BGPPeer to which `node` may advertise a Service to a replacement node, or to None.
 
     A replacement may advertise the Service to the same router, and passes the caller's test `accept`.
     For a Local Service, it also has an endpoint, which is not terminating if it must be `lasting`.
+    It needs no working session for the BGPPeers in `down`.
     """
 
     def can_replace(other: NodeName, its_peer: PeerName) -> bool:
@@ -92,8 +81,8 @@ def replacements(
         return includes_peer(advertisements, its_peer)
 
     def replacement_for(peer: Peer) -> NodeName | None:
-        sessions = _sessions_by_router(cluster).get(router_of(peer), ())
-        for other, its_peer in sessions:
+        sessions = _sessions_by_router(cluster, even_down=peer.name in down)
+        for other, its_peer in sessions.get(router_of(peer), ()):
             if can_replace(other, its_peer):
                 return other
         return None

@@ -154,14 +154,14 @@ while_suspected_and_dead = pytest.mark.parametrize("is_member", [True, False])
 
 
 def is_spared(config, last_report, others, *sharers, is_member):
-    """`others` is the health of n2, which has the other Pod."""
+    """`others` is the health of n2, which has the other Pod, and of n3."""
     announced = replace(a_service(policy=TrafficPolicy.LOCAL, ready_on="n1 n2"), key="shop/a")
-    known = {name: Node(name, {"name": name}) for name in ("n1", "n2")}
-    world = a_world("", announced, *sharers, members="n1 n2" if is_member else "n2", config=config, node=known)
+    known = {name: Node(name, {"name": name}) for name in ("n1", "n2", "n3")}
+    world = a_world("", announced, *sharers, members="n1 n2 n3" if is_member else "n2 n3", config=config, node=known)
     if is_member:
-        cluster = replace(world.cluster, health={"n1": last_report, "n2": others})
+        cluster = replace(world.cluster, health={"n1": last_report, "n2": others, "n3": others})
     else:
-        cluster = replace(world.cluster, health={"n2": others}, departed={"n1": last_report})
+        cluster = replace(world.cluster, health={"n2": others, "n3": others}, departed={"n1": last_report})
     (found,) = candidates(service("a"), world=replace(world, cluster=cluster))
     return bool(found.objection)
 
@@ -191,6 +191,7 @@ def test_a_pod_is_not_spared_for_a_shared_ip_that_its_node_had_no_interface_for(
         (bgp("n1", "n2"), NodeHealth(peers_down=UPLINK, restart=Restart(bgp=BgpRestart.REOPENING)), UPLINK_DOWN, True),
         (bgp("n1", "n2"), NodeHealth(bgp=True), UPLINK_DOWN, True),
         (bgp("n1"), UPLINK_DOWN, NodeHealth(bgp=True), True),  # A pause may have ended its session for a moment.
+        (bgp("n1", "n3"), UPLINK_DOWN, UPLINK_DOWN, True),  # n3 has no Pod.
     ],
 )
 def test_a_pod_is_not_spared_for_a_router_that_is_down(config, last_report, others, spared, is_member):
