@@ -44,6 +44,9 @@ class NftTable(Protocol):
     async def discard(self, name: str, elements: Collection[object]) -> None:
         """Remove elements from a set."""
 
+    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
+        """Move elements to another set in one transaction."""
+
     def close(self) -> None:
         """Stop renewing the lease."""
 

@@ -31,6 +31,7 @@ from speaker.avoidance import avoid_rules
 from speaker.avoidance.kernel import avoidance_obstacle
 from speaker.decide.buckets import ALL, BucketSet
 from speaker.forwarding import next_hops
+from speaker.forwarding.loading.connections import Connections
 from speaker.forwarding.loading.kernel import forwarding_obstacle
 from speaker.forwarding.next_hops import Policy, TieBreak, UdpBypass
 from speaker.forwarding.ring_order import compute_next_hops
@@ -436,6 +437,36 @@ async def test_a_connection_that_ends_during_seeding_does_not_hide_a_later_one_w
     await net.steer("ab")
     net.announce("a")
     assert (await ask(later), await ask(lasting)) == ("b", "a")
+
+
+async def test_a_connection_that_opens_while_its_ports_are_forgotten_stays_with_its_node(net: Network, monkeypatch):
+    await net.steer("ab", "a")
+    earlier = await net.connect(40_000)
+    assert await ask(earlier) == "a"
+    fingerprint = Flow("tcp", "", net.address(2, remote=True), 40_000, net.vip, 80).fingerprint
+    earlier.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    earlier.close()
+    table = net.tables["a"]
+    move = table.move
+    reopened = []
+
+    async def move_after_reuse(source, target, elements):
+        if elements:
+            reopened.append(await net.connect(40_000))
+            assert await ask(reopened[0]) == "a"
+        await move(source, target, elements)
+
+    monkeypatch.setattr(table, "move", move_after_reuse)
+    with inside("a"):
+        await until(lambda: table.contains("closing", [fingerprint]), "the reset")
+        await table.discard("open", [fingerprint])
+        await table.add("open", [fingerprint])  # As a late seeding does.
+        await Connections(table, LINUX.conntrack, own_clients=()).forget_ended({"open": [fingerprint]})
+        hops = compute_next_hops("a", next_hops.RingLayout(((("b", "a"), ALL),)), net.hop)
+        await table.load(forward_rules.render({net.vip: Policy(((net.devices["a"], hops),))}))  # steer() would seed again.
+    await net.steer("ba", "b")
+    net.announce("b")
+    assert await ask(reopened[0]) == "a"
 
 
 async def test_tcp_fragments_follow_the_first_and_affinity_keeps_a_client_on_one_node(net: Network) -> None:

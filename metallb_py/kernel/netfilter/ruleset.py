@@ -130,8 +130,16 @@ def edit(kind: Kind, name: str, declaration: str, elements: Collection[object], 
 
     It declares the set, because its last command keeps nft from reading that.
     """
-    lines = [f"{verb} element {kind} {name} {literal(elements)}" for verb in verbs]
-    return "\n".join((f"add set {kind} {name} {{ {declaration}; }}", *lines, f"list set {kind} lease", ""))
+    return edit_sets(kind, {name: declaration}, elements, [(verb, name) for verb in verbs])
+
+
+def edit_sets(
+    kind: Kind, declarations: Mapping[str, str], elements: Collection[object], steps: Iterable[tuple[str, str]]
+) -> str:
+    """Return a transaction like edit() for several sets. Each step is a verb and the name of a set."""
+    lines = [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in declarations.items()]
+    lines += [f"{verb} element {kind} {name} {literal(elements)}" for verb, name in steps]
+    return "\n".join((*lines, f"list set {kind} lease", ""))
 
 
 def literal(elements: Iterable[object]) -> str:

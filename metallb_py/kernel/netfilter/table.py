@@ -124,6 +124,14 @@ class Table:
         """Remove elements from a set."""
         await self._edit(name, elements, "add", "delete")  # Deleting one that has just expired would fail.
 
+    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
+        """Move elements to another set in one transaction, so that no packet finds them in neither."""
+        async with self._writing:
+            if elements and source in self._sets and target in self._sets:
+                declarations = {name: self._sets[name] for name in (source, target)}
+                steps = [("add", source), ("delete", source), ("add", target)]
+                await self._run("--file=-", script=ruleset.edit_sets(self._kind, declarations, elements, steps))
+
     def close(self) -> None:
         """Stop renewing the lease."""
         if self._socket is not None:

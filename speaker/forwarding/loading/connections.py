@@ -29,11 +29,12 @@ from speaker.rule_loading.pod_networks import NetworkSet
 ELEMENTS_AT_ONCE: Final = 5000
 """How many go into one commit. A change of the rules waits for at most one such commit."""
 LOOKUPS_AT_ONCE: Final = 500
-"""How many elements are looked up before other tasks may run."""
+LOOKUP_PAUSE_S: Final = 0.02
+"""The pause after so many lookups in forget_ended(). It leaves most of the CPU to the seeding for another move."""
 
 BucketsByIp: TypeAlias = Mapping[IPAddress, BucketSet]
 Seeded: TypeAlias = Mapping[str, Sequence[int]]
-"""The fingerprints that were added to each set."""
+"""The fingerprints of the TCP connections that were added to each set."""
 _NO_BUCKETS: Final[BucketsByIp] = MappingProxyType({})
 
 
@@ -71,7 +72,8 @@ class Connections:
                 if bucket in buckets[flow.address] and not flow.ended and not has_failed:
                     name, element = connection_sets.element(flow, policy)
                     elements[name].append(element)
-                    seeded[name].append(connection_sets.fingerprint_in(element))
+                    if flow.protocol == "tcp":
+                        seeded[name].append(connection_sets.fingerprint_in(element))
             full_sets = [name for name, batch in elements.items() if len(batch) >= ELEMENTS_AT_ONCE]
             for name in full_sets:
                 await self.table.add(name, elements.pop(name))
@@ -83,16 +85,18 @@ class Connections:
         """Remove the connections that ended after conntrack had listed them, and before seed() added them.
 
         No further packet would remove them, so they would claim a later connection that has their ports on another node.
+        They are moved to `closing` and not deleted: a client may reuse the ports here while nft starts, and that connection
+        would then be in no set.
         """
         for name in ("open", "opening"):
             fingerprints = seeded.get(name, ())
             ended: set[int] = set()
             for start in range(0, len(fingerprints), LOOKUPS_AT_ONCE):
                 ended |= self.table.contains("closing", fingerprints[start : start + LOOKUPS_AT_ONCE])
-                await asyncio.sleep(0)
+                await asyncio.sleep(LOOKUP_PAUSE_S)
             stale = self.table.contains(name, ended)
             not_reopened = self.table.contains("closing", stale)  # A SYN may have come during the search.
-            await self.table.discard(name, not_reopened)
+            await self.table.move(name, "closing", not_reopened)
 
     async def count(self, buckets: BucketsByIp, policies: Policies) -> dict[IPAddress, Counter[int]]:
         """Count the live connections in each of these hash buckets: those in conntrack that have had recent packets.

@@ -30,7 +30,7 @@ from metallb_py.kernel.host import Conntrack, NftTable
 from metallb_py.kernel.netfilter.ruleset import Ruleset
 from speaker.forwarding import loader_requests
 from speaker.forwarding.draining import POLL_INTERVAL_S
-from speaker.forwarding.loading.connections import Connections
+from speaker.forwarding.loading.connections import Connections, Seeded
 from speaker.forwarding.loading.seeding import Seeding
 from speaker.forwarding.next_hops import Device, Hop, Policies, Policy
 from speaker.forwarding.rules import forward_rules
@@ -85,6 +85,7 @@ class Loader:
 
         self._request = loader_requests.LoaderRequest()
         self._watched: Watched = frozenset()
+        self._to_recheck: list[Seeded] = []
         self._to_purge: set[IPAddress] = set()
         self._own_addresses: Collection[IPAddress] = ()
 
@@ -99,6 +100,7 @@ class Loader:
 
         self._update_job = Job("update the rules", self._update, changed)
         self._seed_job = Job("read the open connections", self._seed, changed)
+        self._recheck_job = Job("forget the connections that ended while they were read", self._recheck, changed)
         self._look_up_job = Job("read the connections from before the start", self._look_up, changed)
         self._count_job = Job("count the connections that drain", self._count, changed)
         self._purge_job = Job("delete closed connections", self._purge, changed)
@@ -137,7 +139,8 @@ class Loader:
     async def run(self) -> None:
         """Run the jobs that load the rules and read conntrack, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for job in (self._update_job, self._seed_job, self._look_up_job, self._count_job, self._purge_job):
+            jobs = (self._update_job, self._seed_job, self._recheck_job, self._look_up_job, self._count_job, self._purge_job)
+            for job in jobs:
                 tasks.create_task(job.run())
 
     # The rules
@@ -232,10 +235,16 @@ class Loader:
             recorded = seeding.recorded
             fresh = self._request.fresh
             connections = await self._connections()
-            seeded = await connections.seed(unseeded, recorded, fresh)
+            self._to_recheck.append(await connections.seed(unseeded, recorded, fresh))
             seeding.end_reading()
             self._update_job.wake.set()
-            await connections.forget_ended(seeded)  # The next hops, and so an announcement, need not wait for this.
+            self._recheck_job.wake.set()
+
+    async def _recheck(self) -> None:
+        """Remove the connections that have ended during their seeding. Neither rules nor the next seeding wait for this."""
+        while self._to_recheck:
+            connections = await self._connections()
+            await connections.forget_ended(self._to_recheck.pop(0))
 
     async def _look_up(self) -> None:
         """Find out to which IPs this node has connections from before it began to forward."""

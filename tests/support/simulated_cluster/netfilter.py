@@ -19,6 +19,7 @@ from metallb_py.kernel.netlink.gateways import RT_TABLE_MAIN
 from metallb_py.kernel.netlink.model import Route
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from speaker.decide.world import Link
+from speaker.forwarding.rules.connection_sets import SHORT_IDLE_S
 from speaker.layer2.host.link_reader import LinkListener
 from tests.support.simulated_cluster.nftables import Table
 from tests.support.simulated_cluster.node import Node
@@ -161,6 +162,14 @@ class Nft:
                 await self._run_nft()
                 for number in elements:
                     self._table.delete(name, number)
+
+    async def move(self, source: str, target: str, elements: Collection[int]) -> None:
+        async with self._writing:
+            if elements and self._has_set(source) and self._has_set(target):
+                await self._run_nft()
+                for number in elements:
+                    self._table.delete(source, number)
+                    self._table.update(target, number, SHORT_IDLE_S)
 
     def close(self) -> None:
         self.loaded = False

@@ -81,6 +81,9 @@ class _Table:
     async def add(self, name: str, elements: Collection[object]) -> None:
         pass
 
+    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
+        pass
+
     async def discard(self, name: str, elements: Collection[object]) -> None:
         pass
 
