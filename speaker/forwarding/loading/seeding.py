@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from config.model import IPAddress
+from config.model import InterfaceName, IPAddress
 from speaker.decide.buckets import ALL, NONE, BucketSet
 from speaker.forwarding.next_hops import NextHops, Policies, Policy
 
@@ -36,6 +36,10 @@ class _Buckets:
     """The buckets in which this node may have connections. Those that are neither `reading` nor `seeded` are unseeded."""
     reading: BucketSet = NONE
     seeded: BucketSet = NONE
+    interfaces: frozenset[InterfaceName] = frozenset()
+    """The interfaces on which the rules record the IP's connections."""
+    incomplete: BucketSet = NONE
+    """The buckets that were in use before the rules recorded on one of these. They need seeding even if they are `fresh`."""
 
     @property
     def not_seeded(self) -> BucketSet:
@@ -73,7 +77,8 @@ class Seeding:
         loadable = dict(requested)
         for ip, policy in requested.items():
             buckets = self._progress_with(ip, policy)
-            waiting = buckets.not_seeded - fresh.get(ip, NONE)
+            fully_recorded = fresh.get(ip, NONE) - buckets.incomplete
+            waiting = buckets.not_seeded - fully_recorded
             if waiting:
                 without_next_hops = replace(policy, itineraries=())
                 previous = in_effect.get(ip) or without_next_hops
@@ -103,10 +108,15 @@ class Seeding:
         Example: the buckets 1 and 2 are seeded, and the new policy has 2 and 3 `inside`. Only 2 then counts as seeded.
         """
         inside = policy.inside
+        interfaces = frozenset(device.name for device in policy.devices)
         before = self._by_ip.get(ip)
         if before is None or before.by_client != policy.by_client:
-            return _Buckets(policy.by_client, inside)
-        return _Buckets(policy.by_client, inside, before.reading & inside, before.seeded & inside)
+            return _Buckets(policy.by_client, inside, interfaces=interfaces)
+        if interfaces - before.interfaces:  # The connections that have arrived there were not recorded.
+            return _Buckets(policy.by_client, inside, interfaces=interfaces, incomplete=before.inside & inside)
+        reading = before.reading & inside
+        seeded = before.seeded & inside
+        return _Buckets(policy.by_client, inside, reading, seeded, interfaces, before.incomplete & inside)
 
 
 def _postponed(waiting: BucketSet, requested: Policy, previous: Policy) -> Policy:
