@@ -154,6 +154,8 @@ class Reflector(Generic[T]):
                 else:
                     await self._watch()
             except Abandoned:
+                if self.freshness.is_overdue(loop.time()):  # One watch after another was cut short, so none has proved anything.
+                    step = Step.LIST
                 continue  # Nothing has failed, so the step is repeated at once, on a new connection.
             except KubeError as error:
                 outcome = outcome_of(error)

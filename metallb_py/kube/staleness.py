@@ -34,6 +34,10 @@ class Freshness(msgspec.Struct, eq=False):
         """When the cache becomes stale; never before the first list."""
         return inf if self.last_seen_at is None else self.last_seen_at + self.watch_s + GRACE_S
 
+    def is_overdue(self, now: float) -> bool:
+        """Return whether a watch should have ended by now, and the cache could become stale before a new one does."""
+        return self.last_seen_at is not None and now > self.last_seen_at + max(self.watch_s, GRACE_S)
+
 
 def stale_seconds(freshness: Iterable[Freshness], now: float) -> Mapping[str, int]:
     """Return the seconds since each kind's last event, or 0 if it is not stale."""
