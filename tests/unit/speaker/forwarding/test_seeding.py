@@ -30,6 +30,22 @@ def test_only_buckets_with_older_connections_wait_for_conntrack():
     assert seeding.loadable(policies(GAINED, LOST, by_client=True), wanted, {}) == wanted
 
 
+def test_a_new_interface_waits_for_conntrack_even_in_fresh_buckets():
+    seeding = Seeding()
+    before = policies(GAINED)
+    seeding.now_recording(before)
+    seeding.begin_reading()
+    seeding.end_reading()
+    second = Device("eth1", MAC, ((3, "eth1"),))
+    wanted = {VIP: Policy(((DEVICE, (GAINED,)), (second, (GAINED,))), has_shares=True)}
+    fresh = {VIP: GAINED.buckets}
+    assert seeding.loadable(wanted, before, fresh)[VIP].itineraries == ((DEVICE, (GAINED,)), (second, ()))
+    seeding.now_recording(wanted)
+    assert seeding.begin_reading() == fresh
+    seeding.end_reading()
+    assert seeding.loadable(wanted, before, fresh) == wanted
+
+
 def test_conntrack_is_read_again_if_recording_stopped_meanwhile():
     seeding = Seeding()
     seeding.now_recording(policies(LOST))
