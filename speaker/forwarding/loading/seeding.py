@@ -39,7 +39,10 @@ class _Buckets:
     interfaces: frozenset[InterfaceName] = frozenset()
     """The interfaces on which the rules record the IP's connections."""
     incomplete: BucketSet = NONE
-    """The buckets that were in use before the rules recorded on one of these. They need seeding even if they are `fresh`."""
+    """The buckets that were in use before the rules recorded on one of these, and must be read again.
+
+    Their next hops do not wait for that, or this node would reset the other nodes' connections on that interface meanwhile.
+    """
 
     @property
     def not_seeded(self) -> BucketSet:
@@ -77,8 +80,7 @@ class Seeding:
         loadable = dict(requested)
         for ip, policy in requested.items():
             buckets = self._progress_with(ip, policy)
-            fully_recorded = fresh.get(ip, NONE) - buckets.incomplete
-            waiting = buckets.not_seeded - fully_recorded
+            waiting = buckets.not_seeded - fresh.get(ip, NONE)
             if waiting:
                 without_next_hops = replace(policy, itineraries=())
                 previous = in_effect.get(ip) or without_next_hops
@@ -93,13 +95,14 @@ class Seeding:
     def begin_reading(self) -> dict[IPAddress, BucketSet]:
         """Return the hash buckets whose connections have yet to be copied from conntrack, and mark them as in progress."""
         for buckets in self._by_ip.values():
-            buckets.reading = buckets.not_seeded
+            buckets.reading = buckets.not_seeded | buckets.incomplete
         return {ip: buckets.reading for ip, buckets in self._by_ip.items() if buckets.reading}
 
     def end_reading(self) -> None:
         """Mark the copy in progress as complete: its connections from conntrack are now in the nftables sets."""
         for buckets in self._by_ip.values():
             buckets.seeded |= buckets.reading
+            buckets.incomplete -= buckets.reading
             buckets.reading = NONE
 
     def _progress_with(self, ip: IPAddress, policy: Policy) -> _Buckets:
@@ -112,11 +115,10 @@ class Seeding:
         before = self._by_ip.get(ip)
         if before is None or before.by_client != policy.by_client:
             return _Buckets(policy.by_client, inside, interfaces=interfaces)
-        if interfaces - before.interfaces:  # The connections that have arrived there were not recorded.
-            return _Buckets(policy.by_client, inside, interfaces=interfaces, incomplete=before.inside & inside)
-        reading = before.reading & inside
         seeded = before.seeded & inside
-        return _Buckets(policy.by_client, inside, reading, seeded, interfaces, before.incomplete & inside)
+        if interfaces - before.interfaces:  # The connections that have arrived there were not recorded.
+            return _Buckets(policy.by_client, inside, NONE, seeded, interfaces, incomplete=seeded)
+        return _Buckets(policy.by_client, inside, before.reading & inside, seeded, interfaces, before.incomplete & inside)
 
 
 def _postponed(waiting: BucketSet, requested: Policy, previous: Policy) -> Policy:

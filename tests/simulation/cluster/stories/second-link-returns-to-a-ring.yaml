@@ -1,6 +1,6 @@
 about: >-
   A node's second link returns. Meanwhile, the other node with a Pod has accepted connections on that network, where it had no
-  rules. It must copy them from conntrack before it passes packets on there.
+  rules. It must copy them from conntrack when it begins to pass packets on there.
 sequential: true
 seed: 40687838
 layout:

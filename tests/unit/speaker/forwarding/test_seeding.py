@@ -30,7 +30,7 @@ def test_only_buckets_with_older_connections_wait_for_conntrack():
     assert seeding.loadable(policies(GAINED, LOST, by_client=True), wanted, {}) == wanted
 
 
-def test_a_new_interface_waits_for_conntrack_even_in_fresh_buckets():
+def test_conntrack_is_read_again_for_a_new_interface_whose_next_hops_do_not_wait():
     seeding = Seeding()
     before = policies(GAINED)
     seeding.now_recording(before)
@@ -38,12 +38,11 @@ def test_a_new_interface_waits_for_conntrack_even_in_fresh_buckets():
     seeding.end_reading()
     second = Device("eth1", MAC, ((3, "eth1"),))
     wanted = {VIP: Policy(((DEVICE, (GAINED,)), (second, (GAINED,))), has_shares=True)}
-    fresh = {VIP: GAINED.buckets}
-    assert seeding.loadable(wanted, before, fresh)[VIP].itineraries == ((DEVICE, (GAINED,)), (second, ()))
+    assert seeding.loadable(wanted, before, {}) == wanted
     seeding.now_recording(wanted)
-    assert seeding.begin_reading() == fresh
+    assert seeding.begin_reading() == {VIP: GAINED.buckets}
     seeding.end_reading()
-    assert seeding.loadable(wanted, before, fresh) == wanted
+    assert seeding.begin_reading() == {}
 
 
 def test_conntrack_is_read_again_if_recording_stopped_meanwhile():
