@@ -154,7 +154,7 @@ class Reflector(Generic[T]):
                 else:
                     await self._watch()
             except Abandoned:
-                if self.freshness.is_overdue(loop.time()):  # One watch after another was cut short, so none has proved anything.
+                if self.freshness.is_overdue(loop.time()):  # One watch after another was cut short.
                     step = Step.LIST
                 continue  # Nothing has failed, so the step is repeated at once, on a new connection.
             except KubeError as error:
