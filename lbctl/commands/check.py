@@ -9,6 +9,9 @@ import argparse
 import json
 import sys
 from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
 
 from config.kinds import GROUP
 from config.problem import Severity
@@ -18,9 +21,13 @@ from lbctl.documents import UNREADABLE, Document, FileProblem, unreadable
 from lbctl.documents.placeholders import UNRESOLVED
 from lbctl.documents.trees import at, reference
 from lbctl.gitops.releases import Tool, find
-from lbctl.gitops.repository import read
+from lbctl.gitops.repository import LEFT_OUT, UNREAD, read
 from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError
+from lbctl.output import not_checked
 from lbctl.output.formats import format_line
+
+_NOT_CHECKED: Final = frozenset({LEFT_OUT, UNREAD, UNRESOLVED})
+"""The codes that say what was not checked. In JSON, their severity is "warning"."""
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -57,19 +64,31 @@ def run(options: argparse.Namespace) -> int:
         problems.append(unreadable(" ".join(files), 0, message, "check the path"))
         errors += 1
     if options.output == "json":
-        print(json.dumps([located.as_json() for located in problems], indent=2))
+        print(json.dumps(list(map(_data, problems)), indent=2))
     else:
         _print_problems(problems)
         _print_replacement(problems, documents, options.namespace or DEFAULT_NAMESPACE)
         known = sum(release.tool is not Tool.UNKNOWN for release in releases)
         helm = f"; checked the values of {known} Helm releases" if known else ""
-        print(f"{objects} objects, {errors} errors, {len(problems) - errors} warnings{helm}")
+        unchecked = list(filter(_is_not_checked, problems))
+        warnings = len(problems) - errors - len(unchecked)
+        print(f"{objects} objects, {errors} errors, {warnings} warnings{helm}{not_checked.count(unchecked)}")
     codes = {located.problem.code for located in problems}
     if UNREADABLE in codes:
         return EXIT_ERROR
     if errors:
         return EXIT_PROBLEM
     return EXIT_ERROR if UNRESOLVED in codes else EXIT_OK
+
+
+def _is_not_checked(located: FileProblem) -> bool:
+    problem = located.problem
+    says_so = problem.code in _NOT_CHECKED or problem.message.startswith(not_checked.LABEL)
+    return says_so and problem.severity is Severity.WARNING
+
+
+def _data(located: FileProblem) -> dict[str, object]:
+    return {**located.as_json(), "not_checked": _is_not_checked(located)}
 
 
 def _count_objects(documents: Sequence[Document]) -> int:
@@ -90,6 +109,10 @@ def _print_problems(problems: Sequence[FileProblem]) -> None:
     for located in problems:
         if located.problem.code == UNREADABLE:
             print(f"lbctl: {located}", file=sys.stderr)
+        elif _is_not_checked(located):
+            reason = located.problem.message.removeprefix(not_checked.line(""))
+            problem = replace(located.problem, message=reason)
+            print(format_line(f"{located.place}: {not_checked.line(str(problem))}"))
         else:
             print(format_line(str(located)))
 

@@ -28,6 +28,7 @@ from lbctl.facts import collect, environment, pod_ports
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
+from lbctl.output import not_checked
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status
 from metallb_py.kube.client import KubeClient
@@ -42,12 +43,15 @@ def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
     """Check that every Service has an external IP that some node announces. Pure."""
     unverified = overview.unverified_services(facts, explained)
     nothing_to_check = not explained and not unverified
+    gaps = (join_limited(unverified, 5),) if unverified else ()
+    untried = _untried(facts)
     return CheckResult(
         "Services",
         "every Service has an address, and it is announced",
         tuple(overview.service_findings(explained)),
         known=not unverified,
-        left_out=(join_limited(unverified, 5),) if unverified else (),
+        left_out=gaps + untried,
+        untestable=untried,
         warnings=overview.warnings(explained),
         title="every Service has an external IP and is announced, according to the speakers",
         skipped="no LoadBalancer Services to check" if nothing_to_check else "",
@@ -74,25 +78,31 @@ def render(
         _print_for_terminal(results, verbose=output == "wide")
     else:
         _print_for_pipe(results, verbose=output == "wide")
-    _print_untried(facts)
     if any(result.findings for result in results):
         return EXIT_PROBLEM
     return EXIT_OK if conclusive else EXIT_ERROR
 
 
-def _print_untried(facts: Facts) -> None:
+def _untried(facts: Facts) -> tuple[str, ...]:
     """Say whose ports were left out. That is no warning, because a healthy cluster may have many Services."""
     untried = [key for key in pod_ports.only_routed(facts) if key not in facts.pod_ports]
-    if facts.pod_ports and untried:
-        text = (
-            f"not checked: the Pods' ports of {join_limited(untried, 3)}. doctor tries only the first "
-            f"{pod_ports.ROUTED_MAX} BGP Services; `lbctl explain` tries any."
-        )
-        print(format_message(text), file=sys.stderr)
+    if not facts.pod_ports or not untried:
+        return ()
+    why = f"doctor tries only the first {pod_ports.ROUTED_MAX} BGP Services; `lbctl explain` tries any"
+    return (f"the Pods' ports of {join_limited(untried, 3)}: {why}",)
 
 
 def _data(result: CheckResult) -> object:
-    return result_data(result) | {"title": result.title or result.claim, "status": result.status, "headline": result.headline}
+    return result_data(result) | {
+        "title": result.title or result.claim,
+        "status": result.status,
+        "headline": result.headline,
+        "not_checked": result.not_checked,
+    }
+
+
+def _count_not_checked(results: Sequence[CheckResult]) -> str:
+    return not_checked.count([reason for result in results for reason in result.not_checked])
 
 
 def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> None:
@@ -108,7 +118,7 @@ def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> Non
     counts = Counter(result.status for result in results)
     totals = [f"{counts[status]} {word}" for status, word in _TOTALS.items() if counts[status] or status == "OK"]
     hint = "" if len(shown) == len(results) else "; -v lists all"
-    print(f"Checks: {', '.join(totals)}{hint}.")
+    print(f"Checks: {', '.join(totals)}{_count_not_checked(results)}{hint}.")
 
 
 def _print_for_pipe(results: Sequence[CheckResult], *, verbose: bool) -> None:
@@ -124,7 +134,8 @@ def _print_for_pipe(results: Sequence[CheckResult], *, verbose: bool) -> None:
             if moved := sorted(_codes(result) - _codes(shown)):
                 print(" " * 11 + f"See {', '.join(moved)}.")
     counts = Counter(result.status for result in results)
-    print("\n" + ", ".join(f"{count} {status}" for status, count in sorted(counts.items())))
+    totals = ", ".join(f"{count} {status}" for status, count in sorted(counts.items()))
+    print(f"\n{totals}{_count_not_checked(results)}")
 
 
 def _codes(result: CheckResult) -> set[str]:
@@ -136,8 +147,8 @@ def _details(result: CheckResult, *, verbose: bool = True) -> list[str]:
     details = with_remedies(findings)
     if any(finding.code == "LB072" for finding in findings):
         details.append("Next:  `lbctl explain NAMESPACE/NAME` also tries the Pods' own ports, which narrows this down.")
-    left_out = result.left_out if verbose or not result.known else result.gaps
-    details += [f"not checked: {subject}" for subject in left_out]
+    left_out = result.not_checked if verbose or not result.known else result.gaps
+    details += map(not_checked.line, left_out)
     return details
 
 

@@ -114,6 +114,7 @@ def _print(explanation: Explanation, facts: Facts, *, wide: bool) -> None:
         print(format_message(f"{code}: {remedy}"))
     for line in hop_table.advice(path.hops):
         print(line)
+    print(hop_table.last_line(path.status, path.summary))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

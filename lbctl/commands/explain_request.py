@@ -15,7 +15,6 @@ from lbctl.commands import hop_table
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM
 from lbctl.output.formats import format_message
 from lbctl.output.shell import pasteable
-from lbctl.output.terminal import colour_status
 from lbctl.routes.model import IngressRoute, Survey
 
 EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "PARTIAL": EXIT_OK}
@@ -46,7 +45,7 @@ def data(path: RequestPath) -> dict[str, object]:
 
 
 def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
-    """Print the hops, the result and the remedies. A pipe gets each Service's whole sentence, which scripts may parse."""
+    """Print the hops, the remedies and the result. A pipe gets each Service's whole sentence, which scripts may parse."""
     width = max(len(hop.label) for hop in path.hops)
     for section in path.sections:
         title = section.title[0].upper() + section.title[1:]
@@ -55,11 +54,14 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
         print(format_message(title, longest=LINE_MAX))
         for line in hop_table.rows(section.hops, section.remarks, width, wide=wide):
             print(line)
-    print(colour_status(format_message(f"{path.status}  {path.summary}")))
     for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in restated(path.findings)):
         print(format_message(f"{code}: {remedy}", longest=LINE_MAX))
-    if path.status == "FAIL":
-        return
+    if path.status != "FAIL":
+        _print_tests(path, survey)
+    print(hop_table.last_line(path.status, path.summary))
+
+
+def _print_tests(path: RequestPath, survey: Survey) -> None:
     hops = []
     for section in path.sections:
         tested_by_request = section.explanation is not None

@@ -1,4 +1,4 @@
-"""Prints the path of a packet: a line for each hop, the result, and what to do."""
+"""Prints the path of a packet: a line for each hop, what to do, and the result."""
 
 from __future__ import annotations
 
@@ -13,14 +13,18 @@ from lbctl.output.terminal import colour_status
 
 SOURCES: Final = {"worked out here": "computed by lbctl"}
 """The text for a source whose JSON value must stay."""
-_STATE_WIDTH: Final = max(map(len, State))
+_STATE_WIDTH: Final = max(len(state.label) for state in State)
 
 
 def lines(path: PacketPath, *, wide: bool) -> Iterator[str]:
-    """Yield the table of hops and the summary. With `wide`, each fact names its source."""
+    """Yield the table of hops. With `wide`, each fact names its source."""
     width = max(len(hop.label) for hop in path.hops)
     yield from rows(path.hops, path.remarks, width, wide=wide)
-    yield colour_status(format_message(f"{path.status}  {path.summary}"))
+
+
+def last_line(status: str, summary: str) -> str:
+    """Return the result, which also counts the hops that were not checked."""
+    return colour_status(format_message(f"{status}  {summary}"))
 
 
 def rows(hops: Sequence[Hop], remarks: Sequence[Step], width: int, *, wide: bool) -> Iterator[str]:
@@ -28,7 +32,7 @@ def rows(hops: Sequence[Hop], remarks: Sequence[Step], width: int, *, wide: bool
     indent = " " * (2 + width + 2 + _STATE_WIDTH + 2)
     for hop in hops:
         first, *others = [*hop.lines, *(_note(step, wide=wide) for step in hop.notes)] or [""]
-        row = format_message(f"  {hop.label:{width}}  {hop.state:{_STATE_WIDTH}}  {first}", indent, LINE_MAX)
+        row = format_message(f"  {hop.label:{width}}  {hop.state.label:{_STATE_WIDTH}}  {first}", indent, LINE_MAX)
         yield row[: 2 + width] + colour_status(row[2 + width :])
         yield from (format_message(indent + text, indent, LINE_MAX) for text in others)
     yield from (format_message(f"  {_note(step, wide=wide)}", "    ", LINE_MAX) for step in remarks)

@@ -10,7 +10,8 @@ from typing import Any, Final
 from config.text import LINE_MAX, join_limited
 from lbctl.analysis.outages.forecast import SWITCH, Forecast, Row
 from lbctl.analysis.outages.groups import groups
-from lbctl.analysis.outages.limits import Cause
+from lbctl.analysis.outages.limits import UNKNOWN, Cause
+from lbctl.output import not_checked
 from lbctl.output.formats import format_message, format_table
 
 SUBJECTS_SHOWN: Final = 5
@@ -37,7 +38,14 @@ def lines(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     yield ""
     yield format_message(forecast.caveat, indent="")
     for gap in forecast.gaps:
-        yield format_message(f"warning: {gap}")
+        yield format_message(not_checked.line(gap))
+
+
+def unchecked(forecast: Forecast) -> list[str]:
+    """Return the forecast's gaps, and each distinct cause of an unknown length. The table shows the latter."""
+    causes = [cause for row in forecast.rows for cause in (*row.loss.causes, *row.ties)]
+    unknown = [cause.because for cause in causes if cause.outage == UNKNOWN]
+    return list(dict.fromkeys((*forecast.gaps, *unknown)))
 
 
 def _folded_table(forecast: Forecast) -> Iterator[str]:
@@ -100,6 +108,7 @@ def as_data(forecast: Forecast) -> dict[str, Any]:
         "nodes": forecast.nodes,
         "outages": list(map(_row_data, forecast.rows)),
         "gaps": forecast.gaps,
+        "not_checked": unchecked(forecast),
         "caveat": forecast.caveat,
         "load_balancer": "MetalLB" if forecast.runs_metallb else "metallb-py",
     }

@@ -27,6 +27,7 @@ from lbctl.options import (
     complete_names,
     finite_duration_s,
 )
+from lbctl.output import not_checked
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
 
@@ -58,8 +59,10 @@ def render_forecast(predicted: Forecast, limit_s: float | None, output: str) -> 
             print(format_message(verdict), file=sys.stderr)
         return status
     print("\n".join(outage_table.lines(predicted, wide=output == "wide")))
-    if verdict:
-        print(colour_status(format_message(verdict)))
+    count = not_checked.count(outage_table.unchecked(predicted))
+    if verdict or count:
+        result = verdict.removesuffix(".") or "The forecast is incomplete"
+        print(colour_status(format_message(f"{result}{count}.")))
     return status
 
 

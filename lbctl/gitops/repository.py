@@ -32,6 +32,8 @@ NAMES_CHART: Final = re.compile(
 """Matches where any tool installs the chart, but not labels such as helm.sh/chart: metallb-0.15.2."""
 UNREAD: Final = "helm-unread"
 """The code for Helm values that were not checked."""
+LEFT_OUT: Final = "left-out"
+"""The code for anything else that was not checked."""
 
 
 def content(path: Path) -> bytes:
@@ -140,7 +142,7 @@ def _left_out(files: Sequence[folders.File], kustomizations: set[Path]) -> Itera
         if not file.left_out:
             continue
         if file.via[-1] in kustomizations or re.match(r"\S*metallb", file.left_out):
-            problem = Problem(NO_OBJECT_REF, "", "left-out", file.left_out, "", severity=Severity.WARNING)
+            problem = Problem(NO_OBJECT_REF, "", LEFT_OUT, file.left_out, "", severity=Severity.WARNING)
             yield FileProblem(str(file.path), problem)
 
 

@@ -37,6 +37,8 @@ class Check:
     """Whether its findings are warnings, which leave the exit status at 0."""
     unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
     """What it could not check; with any, the result is not OK but UNKNOWN."""
+    untestable: Callable[[Facts], Iterable[str]] = lambda _: ()
+    """What it cannot check even in a healthy cluster. That is counted, but leaves the result as it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +63,13 @@ class CheckResult:
     def gaps(self) -> tuple[str, ...]:
         """What it should have covered, but did not."""
         return tuple(text for text in self.left_out if text not in self.untestable)
+
+    @property
+    def not_checked(self) -> tuple[str, ...]:
+        """All that it did not cover, each with the reason."""
+        if self.known or self.skipped:
+            return self.left_out
+        return self.left_out or ("what it needs could not be read",)
 
     @property
     def status(self) -> str:
@@ -94,7 +103,8 @@ def run_check(check: Check, facts: Facts) -> CheckResult:
     output = check.run(facts)
     left_out = tuple(check.unverified(facts))
     known = output is not None and not left_out
-    result = CheckResult(check.group, check.claim, (), known=known, left_out=left_out, title=check.title)
+    untestable = tuple(check.untestable(facts)) if known else ()
+    result = CheckResult(check.group, check.claim, (), known, left_out + untestable, check.title, untestable=untestable)
     if isinstance(output, str):
         return replace(result, known=False, skipped=output)
     findings = output or ()

@@ -24,6 +24,7 @@ from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts
+from lbctl.output import not_checked
 from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -65,10 +66,15 @@ class State(StrEnum):
     FAIL = "FAIL"
     NOT_TESTED = "not tested"
 
+    @property
+    def label(self) -> str:
+        """Its name for people. The value is that of JSON."""
+        return not_checked.LABEL if self is State.NOT_TESTED else self.value
+
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """One stage of the path. `text` is its evidence, or why it was not tested; `test` says how to test it."""
+    """One stage of the path. `text` is its evidence, or why it was not checked; `test` says how to test it."""
 
     name: str
     state: State
@@ -347,21 +353,21 @@ def _summary(explanation: Explanation, hops: Sequence[Hop], remarks: Sequence[St
     names: dict[State, list[str]] = {}
     for hop in hops:
         names.setdefault(hop.state, []).append(hop.label)
-    untested = join_limited(names.get(State.NOT_TESTED, []), 6)
+    unchecked = not_checked.sentence(names.get(State.NOT_TESTED, []))
     has_hint = any(hop.hint for hop in hops)
     has_warning = any(step.what == "Warning" for step in remarks)
     works = explanation.as_intended and not explanation.broken
     if works and not has_warning and names.keys() <= {State.OK, State.NOT_TESTED}:
         if has_hint:
-            return "PARTIAL", f"Connections may fail. Not tested: {untested}. See the hint."
-        if untested:
-            return "PARTIAL", f"No fault found, but not tested: {untested}."
+            return "PARTIAL", f"Connections may fail. {unchecked} See the hint."
+        if unchecked:
+            return "PARTIAL", f"No fault found, but {unchecked}"
         return "OK", f"Every hop passed. To test the path from outside, {_probe(explanation.service)}."
     sentences = [impact.for_clients(explanation, a_hop_fails=State.FAIL in names)]
     if State.FAIL in names:
         sentences.append(f"Fails at {join_limited(names[State.FAIL], 6)}.")
-    elif untested:
-        sentences.append(f"Not tested: {untested}.")
+    if unchecked:
+        sentences.append(unchecked)
     if has_warning:
         sentences.append("See the Service's Warning.")
     if has_hint:

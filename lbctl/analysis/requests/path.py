@@ -16,6 +16,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.requests import addresses, backends, entry_points, gateways, ingress_routes, ingresses, rules
 from lbctl.facts.model import Facts
+from lbctl.output import not_checked
 from lbctl.routes.controllers import (
     WEB_PORTS,
     Controller,
@@ -216,14 +217,16 @@ def _summary(sections: Sequence[Section]) -> tuple[str, str]:
     for section in sections:
         for hop in section.hops:
             places[hop.state].append(f"{section.title} ({hop.label})")
-    if places[State.FAIL]:
-        return "FAIL", f"Fails at {join_limited(list(dict.fromkeys(places[State.FAIL])), 4)}."
     hops = [hop for section in sections for hop in section.hops]
-    untested = list(dict.fromkeys(hop.label for hop in hops if hop.state is State.NOT_TESTED))
+    untested = [hop.label for hop in hops if hop.state is State.NOT_TESTED]
+    if places[State.FAIL]:
+        failures = f"Fails at {join_limited(list(dict.fromkeys(places[State.FAIL])), 4)}."
+        return "FAIL", f"{failures} {not_checked.sentence(untested)}".rstrip()
+    unchecked = not_checked.sentence(["a request", *untested])
     address_is_known = any(hop.name == addresses.ADDRESS and hop.state is not State.NOT_TESTED for hop in hops)
     announcement_is_known = all(section.explanation.certain for section in sections if section.explanation is not None)
     if not (address_is_known and announcement_is_known):
-        return "UNKNOWN", f"Cannot tell whether requests reach a controller. Not tested: {join_limited(untested, 6)}."
+        return "UNKNOWN", f"Cannot tell whether requests reach a controller. {unchecked}"
     if places[State.WARN]:
-        return "WARN", f"Requests may fail at {join_limited(list(dict.fromkeys(places[State.WARN])), 4)}."
-    return "PARTIAL", f"No fault found, but not tested: {join_limited(['a request', *untested], 6)}."
+        return "WARN", f"Requests may fail at {join_limited(list(dict.fromkeys(places[State.WARN])), 4)}. {unchecked}"
+    return "PARTIAL", f"No fault found, but {unchecked}"

@@ -126,7 +126,7 @@ def test_data_goes_stale_when_a_refresh_hangs(site: DashboardServer) -> None:
 def test_a_service_has_its_hops_and_a_warning_event_is_marked() -> None:
     warning = assigned("n1") | {"type": "Warning", "reason": "notAnnounced"}
     text = html(cluster_with(warning))
-    assert all(words in Elements(text).said for words in ("Announced by n1", "not tested: forwarding, port 80/TCP"))
+    assert all(words in Elements(text).said for words in ("Announced by n1", "2 not checked: forwarding, port 80/TCP"))
     assert '<span class="warn">Warning</span> notAnnounced' in text
 
 

@@ -48,6 +48,12 @@ def test_the_summary_is_ok_only_if_every_hop_was_tested(run):
     assert (tested["status"], tested["hops"]["endpoints"]["ready"]) == ("OK", 2)
 
 
+def test_the_last_line_counts_the_hops_that_were_not_checked(run):
+    *lines, last = run(owner(), replace(WEB, on_localhost=FORBIDDEN), output="text").splitlines()
+    assert sum(" not checked  " in line for line in lines) == 2
+    assert last == "PARTIAL  No fault found, but 2 not checked: forwarding, port 80/TCP."
+
+
 def test_a_healthy_result_has_only_its_hops_and_the_verdict(run):
     pod = replace(WEB, declared=("8080/TCP", "8080/UDP"), on_ip=ACCEPTED)
     *_, last_hop, verdict = run(owner(), pod, node=from_node("accepted", "n1"), output="text").splitlines()
@@ -94,7 +100,7 @@ def test_doctor_names_the_bgp_services_beyond_its_limit(capsys, tried, is_named)
     doctor.render(
         replace(routed(a_service(), announced("n1", "web", "router")), pod_ports=dict.fromkeys(tried, ())), "json", before=False
     )
-    assert ("ports of default/web" in capsys.readouterr().err) == is_named
+    assert ("ports of default/web" in capsys.readouterr().out) == is_named
 
 
 def test_bgp_has_routers_instead_of_a_node(run):

@@ -55,6 +55,12 @@ def test_doctor_only_counts_the_checks_of_a_healthy_cluster(terminal, lbctl):
     assert sum(line.startswith(("OK ", "SKIP ")) for line in lines) == len(statuses)
 
 
+def test_doctor_counts_each_reason_for_not_checking(lbctl):
+    *lines, last = lbctl("doctor", a_cluster(unread="Node")).splitlines()
+    reasons = [line for line in lines if line.lstrip().startswith("not checked: ")]
+    assert last.endswith(f"; {len(reasons)} not checked")
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 def test_doctor_names_the_problem_and_not_the_claim(fault, terminal, lbctl):
     code, facts = FAULTS[fault]

@@ -54,11 +54,19 @@ def test_problems_name_their_file(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert lines[-1] == "5 objects, 3 errors, 0 warnings"
 
 
+def test_what_was_not_checked_is_counted_apart_from_the_warnings(tmp_path, capsys):
+    file = written(tmp_path, "one.yaml", a_pool_document("a", ["${RANGE}"]), an_l2_document("all"))
+    assert main(["check", file]) == 2
+    reason, totals = capsys.readouterr().out.splitlines()
+    assert ": not checked: IPAddressPool metallb-system/a: spec.addresses[0]: contains an unsubstituted" in reason
+    assert totals == "2 objects, 0 errors, 0 warnings; 1 not checked"
+
+
 def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = written(tmp_path, "one.yaml", a_pool_document("a", ["10.0.0.1"]))
     assert main(["check", "-o", "json", file]) == 1
     (problem,) = json.loads(capsys.readouterr().out)
-    assert problem.keys() == {"file", "line", "object", "path", "code", "value", "message", "remedy", "severity"}
+    assert problem.keys() == {"file", "line", "object", "path", "code", "value", "message", "remedy", "severity", "not_checked"}
     assert (problem["file"], problem["path"], problem["value"]) == (file, "spec.addresses[0]", '"10.0.0.1"')
     assert main(["check", "-o", "json", written(tmp_path, "two.yaml", a_pool_document(), an_l2_document("all"))]) == 0
     assert json.loads(capsys.readouterr().out) == []
