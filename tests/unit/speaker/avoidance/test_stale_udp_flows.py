@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address
 
+import msgspec
 import pytest
 
 from metallb_py.kernel.netfilter.flows import Flow, Frontend
@@ -9,6 +10,7 @@ from speaker.avoidance.avoider import Avoider
 from speaker.avoidance.inherited_udp_flows import translated_flows, udp_ports
 from speaker.avoidance.redirects import Redirects
 from speaker.avoidance.stale_udp_flows import REMEMBER_S, StaleUdpFlows
+from speaker.inputs.cache_transform import ENDPOINT_SLICES_WITH_ADDRESSES
 from tests.support.builders_speaker import VIP
 from tests.unit.speaker.ingress_site import Site, ip
 from tests.unit.speaker.peers import a_table
@@ -54,6 +56,19 @@ def test_the_flows_to_a_gone_backend_are_due_once_the_rules_have_dropped_it(pods
     assert site.flows.step(1) == flows_to("web-2")
     site.flows.deleted(flows_to("web-2"))
     assert not site.flows.has_work
+
+
+def test_a_terminating_pod_keeps_its_flows_for_as_long_as_it_serves():
+    site = Syslog()
+    site.serve("web-1 web-2! web-3")
+    (endpoints,) = site.slices["default/ingress"]
+    document = msgspec.to_builtins(endpoints)
+    document["endpoints"][1]["conditions"] = {"ready": False, "serving": True, "terminating": True}
+    site.slices["default/ingress"] = [ENDPOINT_SLICES_WITH_ADDRESSES.from_mapping(document)]
+    site.load()
+    assert site.flows.step(0) == set()
+    site.serve("web-1 web-2! web-3")
+    assert site.flows.step(1) == flows_to("web-2")
 
 
 def test_tcp_connections_stay():
