@@ -1,7 +1,10 @@
 """Authenticates and authorizes requests to the metrics port with a TokenReview and a SubjectAccessReview.
 
-Results are cached briefly, by token hash, so a scraper costs two API requests a minute. While the API server is down, uncached
-tokens are rejected. The result is an HTTP status, because metallb_py.telemetry.server must not import this package.
+Results are cached briefly, by token hash, so a scraper costs two API requests a minute. While the API server is down, a token
+that was last allowed to read the metrics goes on reading them, because the alerts about that outage need them. All others
+are rejected.
+
+The result is an HTTP status, because metallb_py.telemetry.server must not import this package.
 """
 
 from __future__ import annotations
@@ -22,6 +25,10 @@ TOKEN_REVIEWS: Final = "/apis/authentication.k8s.io/v1/tokenreviews"  # noqa: S1
 ACCESS_REVIEWS: Final = "/apis/authorization.k8s.io/v1/subjectaccessreviews"
 ALLOWED_TTL_S: Final = 60.0
 DENIED_TTL_S: Final = 10.0
+OUTAGE_GRACE_S: Final = 3600.0
+"""How long an expired approval to read the metrics stands in for a review that fails."""
+RENEWAL_TIMEOUT_S: Final = 2.0
+"""How long such a review may take. A dead host refuses no connection, and Prometheus gives up a scrape after 10 s."""
 CACHE_SIZE: Final = 256
 MAX_CONCURRENT: Final = 8
 """Limits concurrent reviews, since anyone can send made-up tokens."""
@@ -72,11 +79,13 @@ class AccessReviewer:
         cached = self._cache.get(key)
         if cached is not None and now < cached.until:
             return cached.status
+        was_allowed = cached is not None and cached.status is HTTPStatus.OK and now < cached.until + OUTAGE_GRACE_S
+        has_grace = was_allowed and path == "/metrics"
         try:
-            async with self._semaphore:
+            async with asyncio.timeout(RENEWAL_TIMEOUT_S if has_grace else None), self._semaphore:
                 status = await self._review(token, path, verb)
-        except (KubeError, msgspec.DecodeError):
-            return HTTPStatus.SERVICE_UNAVAILABLE
+        except (KubeError, msgspec.DecodeError, TimeoutError):
+            return HTTPStatus.OK if has_grace else HTTPStatus.SERVICE_UNAVAILABLE
         ttl_s = ALLOWED_TTL_S if status is HTTPStatus.OK else DENIED_TTL_S
         self._cache[key] = _CacheEntry(status, now + ttl_s)
         self._cache.move_to_end(key)

@@ -32,7 +32,11 @@ tests:
   # A node has been booting for eight minutes.
   - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="connections"}', values: 0x11 1x8 0x10}
   - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="endpoints"}', values: 0x30}
+  # A node has been rebooting for four minutes, and another program's target is down.
+  - {series: 'up{pod="speaker-a", container="speaker", endpoint="metricshttps"}', values: 1x15 0x4 1x10}
+  - {series: 'up{pod="traefik-a", container="controller", endpoint="metrics"}', values: 0x30}
   alert_rule_test:
+  - {eval_time: 20m, alertname: MetalLBScrapeFailing}
   - {eval_time: 20m, alertname: MetalLBStaleConfig}
   - {eval_time: 20m, alertname: MetalLBConfigNotLoaded}
   - {eval_time: 20m, alertname: MetalLBAddressPoolExhausted}
@@ -87,7 +91,13 @@ tests:
   - {series: 'metallb_speaker_fast_failover_errors_total{pod="speaker-a"}', values: 0+1x120}
   - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="connections"}', values: 1x120}
   - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="endpoints"}', values: 0x120}
+  - {series: 'up{pod="speaker-b", container="speaker", endpoint="metricshttps"}', values: 0x120}
   alert_rule_test:
+  - eval_time: 90m
+    alertname: MetalLBScrapeFailing
+    exp_alerts:
+    - exp_labels: {severity: warning, pod: speaker-b, container: speaker, endpoint: metricshttps}
+      exp_annotations: {summary: Prometheus cannot scrape speaker-b}
   - eval_time: 90m
     alertname: MetalLBStaleConfig
     exp_alerts:

@@ -92,6 +92,13 @@ spec:
       annotations:
         summary: "{{ $labels.pod }} receives no updates of {{ $labels.kind }} objects from the API server"
         description: "{{ $labels.pod }} does not notice changes of {{ $labels.kind }} objects. Check its connection to the API server."
+    - alert: MetalLBScrapeFailing  # The Prometheus Operator sets these labels, for PodMonitors and ServiceMonitors alike.
+      expr: up{endpoint="metricshttps", container=~"controller|speaker"} == 0
+      for: 5m
+      labels: {severity: warning}
+      annotations:
+        summary: "Prometheus cannot scrape {{ $labels.pod }}"
+        description: "No other alert can fire for {{ $labels.pod }}. Check its node, and the target's error in Prometheus."
     - alert: MetalLBSpeakerIsolated
       expr: metallb_speaker_isolated_bool == 1
       labels: {severity: critical}

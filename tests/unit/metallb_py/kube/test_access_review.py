@@ -1,4 +1,4 @@
-"""Access reviews are cached for a minute, and fail closed while the API server is down."""
+"""Access reviews are cached for a minute, and only a known scraper is served while the API server is down."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from lab.waiting import WaitTimeoutError, until
 from metallb_py.kube import access_review
-from metallb_py.kube.access_review import ALLOWED_TTL_S, DENIED_TTL_S, MAX_CONCURRENT, AccessReviewer
+from metallb_py.kube.access_review import ALLOWED_TTL_S, DENIED_TTL_S, MAX_CONCURRENT, OUTAGE_GRACE_S, AccessReviewer
 from tests.unit.metallb_py.kube.responder import Line, Request, connected, responding
 
 
@@ -93,6 +93,43 @@ async def test_only_cached_tokens_are_accepted_during_an_api_outage() -> None:
         assert await reviewer.authorize("good", "/status") is HTTPStatus.SERVICE_UNAVAILABLE
         cluster.away = False
         assert await reviewer.authorize("good", "/status") is HTTPStatus.FORBIDDEN, "an outage is not remembered"
+
+
+async def test_an_outage_extends_only_the_approval_of_a_scraper_and_only_for_a_while() -> None:
+    async with reviewing() as (cluster, reviewer):
+        cluster.readable = {"/metrics", "/status"}
+        await reviewer.authorize("good", "/metrics")
+        await reviewer.authorize("good", "/status")
+        await reviewer.authorize("bad", "/metrics")
+        cluster.away = True
+        cluster.now = OUTAGE_GRACE_S
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.OK
+        assert await reviewer.authorize("good", "/status") is HTTPStatus.SERVICE_UNAVAILABLE
+        assert await reviewer.authorize("bad", "/metrics") is HTTPStatus.SERVICE_UNAVAILABLE
+        assert await reviewer.authorize("unseen", "/metrics") is HTTPStatus.SERVICE_UNAVAILABLE
+        cluster.now = ALLOWED_TTL_S + OUTAGE_GRACE_S
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.SERVICE_UNAVAILABLE
+
+
+async def test_an_outage_does_not_restore_a_revoked_approval() -> None:
+    async with reviewing() as (cluster, reviewer):
+        await reviewer.authorize("good", "/metrics")
+        cluster.readable = set()
+        cluster.now = ALLOWED_TTL_S
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.FORBIDDEN
+        cluster.away = True
+        cluster.now += DENIED_TTL_S
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.SERVICE_UNAVAILABLE
+
+
+async def test_a_scrape_does_not_wait_for_a_silent_api_server() -> None:
+    async with reviewing() as (cluster, reviewer):
+        await reviewer.authorize("good", "/metrics")
+        cluster.awake.clear()
+        cluster.now = ALLOWED_TTL_S
+        async with asyncio.timeout(10):  # Prometheus' default.
+            assert await reviewer.authorize("good", "/metrics") is HTTPStatus.OK
+        cluster.awake.set()
 
 
 async def test_tokens_are_not_kept_and_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
