@@ -40,6 +40,8 @@ class Applications:
     volumes: tuple[workloads.PersistentVolume, ...] = ()
     deployments: tuple[workloads.Deployment, ...] = ()
     """Both only refine what is said about a single Pod, and are empty if they could not be listed."""
+    csi_drivers: tuple[workloads.CsiDriver, ...] = ()
+    """They are read only if a volume has one."""
 
 
 UNREAD: Final = Applications()
@@ -79,7 +81,9 @@ async def _read(client: KubeClient, namespace: str) -> Applications:
     denied = list(forbidden)
     volumes = await _optional(client, workloads.PERSISTENT_VOLUMES, denied) if any(map(has_claim, pods.values())) else ()
     deployments = await _optional(client, workloads.DEPLOYMENTS, denied)
-    return Applications(ingresses, pods, tuple(denied), routing, traefik_pods, volumes, deployments)
+    uses_csi = any(volume.spec.csi is not None for volume in volumes)
+    drivers = await _optional(client, workloads.CSI_DRIVERS, denied) if uses_csi else ()
+    return Applications(ingresses, pods, tuple(denied), routing, traefik_pods, volumes, deployments, drivers)
 
 
 async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[str]) -> tuple[T, ...]:

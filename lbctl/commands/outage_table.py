@@ -37,15 +37,25 @@ def lines(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     yield from _remedies(forecast, wide=wide)
     yield ""
     yield format_message(forecast.caveat, indent="")
-    for gap in forecast.gaps:
-        yield format_message(not_checked.line(gap))
+    for reason in _assumptions(forecast):
+        yield format_message(not_checked.line(reason))
+
+
+def _causes(forecast: Forecast) -> Iterator[Cause]:
+    for row in forecast.rows:
+        yield from row.loss.causes
+        yield from row.ties
+
+
+def _assumptions(forecast: Forecast) -> list[str]:
+    of_causes = [cause.unchecked for cause in _causes(forecast) if cause.unchecked]
+    return list(dict.fromkeys((*forecast.gaps, *of_causes)))
 
 
 def unchecked(forecast: Forecast) -> list[str]:
-    """Return the forecast's gaps, and each distinct cause of an unknown length. The table shows the latter."""
-    causes = [cause for row in forecast.rows for cause in (*row.loss.causes, *row.ties)]
-    unknown = [cause.because for cause in causes if cause.outage == UNKNOWN]
-    return list(dict.fromkeys((*forecast.gaps, *unknown)))
+    """Return what the forecast assumes, and each distinct cause of an unknown length. The table shows the latter."""
+    unknown = [cause.because for cause in _causes(forecast) if cause.outage == UNKNOWN]
+    return [*_assumptions(forecast), *dict.fromkeys(unknown)]
 
 
 def _folded_table(forecast: Forecast) -> Iterator[str]:

@@ -61,7 +61,7 @@ def render_forecast(predicted: Forecast, limit_s: float | None, output: str) -> 
     print("\n".join(outage_table.lines(predicted, wide=output == "wide")))
     count = not_checked.count(outage_table.unchecked(predicted))
     if verdict or count:
-        result = verdict.removesuffix(".") or "The forecast is incomplete"
+        result = verdict.removesuffix(".") or f"{len(predicted.rows)} outages predicted"
         print(colour_status(format_message(f"{result}{count}.")))
     return status
 

@@ -76,10 +76,11 @@ class Source(ApiStruct, frozen=True, kw_only=True):
     claim_name: str = ""
     path: str = ""
     driver: str = ""
+    read_only: bool = False
 
 
 class Volume(objects.Volume, frozen=True, kw_only=True):
-    """A volume of a Pod, with the sources that may outlive the Pod."""
+    """A volume of a Pod, with the types of source that lbctl knows."""
 
     persistent_volume_claim: Source | None = None
     host_path: Source | None = None
@@ -89,6 +90,18 @@ class Volume(objects.Volume, frozen=True, kw_only=True):
     iscsi: Source | None = None
     rbd: Source | None = None
     fc: Source | None = None
+    empty_dir: ApiStruct | None = None
+    config_map: ApiStruct | None = None
+    secret: ApiStruct | None = None
+    projected: ApiStruct | None = None
+    downward_api: ApiStruct | None = msgspec.field(default=None, name="downwardAPI")
+    image: ApiStruct | None = None
+
+    @property
+    def ends_with_pod(self) -> bool:
+        """Whether it is of a type that holds no lasting data."""
+        sources = (self.empty_dir, self.config_map, self.secret, self.projected, self.downward_api, self.image, self.ephemeral)
+        return any(source is not None for source in sources)
 
 
 class PodSpec(objects.PodSpec, frozen=True, kw_only=True):
@@ -133,6 +146,18 @@ class PersistentVolume(objects.View, frozen=True, kw_only=True):
     status: PersistentVolumeStatus = PersistentVolumeStatus()
 
 
+class CsiDriverSpec(ApiStruct, frozen=True, kw_only=True):
+    """Whether Kubernetes attaches a driver's volumes to a node."""
+
+    attach_required: bool = True
+
+
+class CsiDriver(objects.View, frozen=True, kw_only=True):
+    """storage.k8s.io/v1 CSIDriver."""
+
+    spec: CsiDriverSpec = CsiDriverSpec()
+
+
 class Strategy(ApiStruct, frozen=True, kw_only=True):
     """How a Deployment replaces its Pods."""
 
@@ -161,4 +186,5 @@ class Deployment(objects.View, frozen=True, kw_only=True):
 
 PODS: Final = Resource("", "v1", "pods", "Pod", Pod)
 PERSISTENT_VOLUMES: Final = Resource("", "v1", "persistentvolumes", "PersistentVolume", PersistentVolume, namespaced=False)
+CSI_DRIVERS: Final = Resource("storage.k8s.io", "v1", "csidrivers", "CSIDriver", CsiDriver, namespaced=False)
 DEPLOYMENTS: Final = Resource("apps", "v1", "deployments", "Deployment", Deployment)

@@ -207,7 +207,8 @@ def forecast(
     if ElectionSimulator.of(facts) is None or not facts.has_all_config:
         return None
     pods = applications.pods or {}
-    site = Site(facts, pods, LastPods(facts.nodes or (), applications.volumes, applications.deployments))
+    last_pods = LastPods(facts.nodes or (), applications.volumes, applications.deployments, applications.csi_drivers)
+    site = Site(facts, pods, last_pods)
     paths = list(route_paths(facts, applications, site.world.services))
     nodes = site.nodes if node is None else [NodeName(node)]
     gaps = (*site.features.unverified, *_gaps(facts, applications))

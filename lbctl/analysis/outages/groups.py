@@ -23,7 +23,7 @@ class Group:
     def because(self) -> str:
         """The cause that the rows share."""
         first, *others = dict.fromkeys(row.because for row in self.part.rows)
-        return f"each needs a Service that {_predicate(first)}" if others else first
+        return f"behind each is a Service that {_predicate(first)}" if others else first
 
     @property
     def worst_nodes(self) -> str:

@@ -17,6 +17,7 @@ from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.facts.workloads import (
     TEMPLATE_HASH,
+    CsiDriver,
     Deployment,
     NodeRequirement,
     NodeSelector,
@@ -30,12 +31,12 @@ from metallb_py.kube import objects
 
 _UNREACHABLE: Final = objects.Taint(key="node.kubernetes.io/unreachable", effect="NoExecute")
 _MINUTES_MAX_S: Final = 3600
-_FILE_SHARES: Final = ("nfs", "smb", "cephfs")
-"""Parts of the names of CSI drivers whose volumes are not attached to a node."""
+_LONGHORN_DRIVER: Final = "driver.longhorn.io"
 _ON_EVERY_NODE: Final = ("/etc/", "/proc/", "/sys/", "/run/", "/var/run/", "/var/log/", "/lib/modules/", "/dev/net/", "/usr/")
 """Host paths that hold no data of an application."""
 
 _NO_REPLICAS: Final = "Do not add replicas."
+_OWN_REPLICAS: Final = "Replicas help only if the application supports them, as Prometheus and Alertmanager do."
 _SCALE: Final = "Run Pods on two nodes. Scale the Deployment, unless it keeps state in memory or in its container."
 _SPREAD: Final = "Spread the Pods over two nodes, with topologySpreadConstraints."
 _NOT_READY: Final = "Find out why its other replicas are not ready."
@@ -48,23 +49,40 @@ _UNPIN: Final = "Unless it needs that node's hardware or IP, allow the Pod on an
 _EVICT: Final = "Unless it must stay, set tolerationSeconds for the taint node.kubernetes.io/unreachable."
 _OWN_REPLICATION: Final = "See whether its application or operator can run a standby on another node."
 _GRANT: Final = "To learn more, let lbctl list persistentvolumes."
+_NO_ROOM: Final = "whether another node has room for a replacement Pod: lbctl reads no resource requests or anti-affinities"
 
 _DEVICE: Final = Weakness("a device of its node", "Use a device that another node can reach, such as one on the network.")
 _LOCAL: Final = Weakness("a volume on its node", _LOCAL_VOLUME)
 _ATTACHED: Final = Weakness("a volume that stays attached to a dead node", _FENCE)
 _SHARED: Final = Weakness("a volume that can move", _SOONER)
-_UNREAD: Final = Weakness("a volume that could not be read", _GRANT)
-_WORST_FIRST: Final = (_DEVICE, _LOCAL, _UNREAD, _ATTACHED, _SHARED)
+_LONGHORN: Final = Weakness(
+    "a Longhorn volume that stays attached to a dead node",
+    f"{_FENCE} Longhorn's setting node-down-pod-deletion-policy can restart it without you, within minutes.",
+    "Longhorn's node-down-pod-deletion-policy: lbctl assumes the default, do-nothing",
+)
+_UNREAD: Final = Weakness("a volume that could not be read", _GRANT, "volumes that could not be read: they count as immovable")
+_UNKNOWN_TYPE: Final = Weakness(
+    "a volume of a type that lbctl does not know", _FENCE, "volumes of an unknown type: they count as attached"
+)
+_UNKNOWN_DRIVER: Final = Weakness(
+    "a volume that may stay attached to a dead node", _FENCE, "volumes whose CSIDriver was not found: they count as attached"
+)
+_WORST_FIRST: Final = (_DEVICE, _LOCAL, _UNREAD, _ATTACHED, _UNKNOWN_TYPE, _UNKNOWN_DRIVER, _LONGHORN, _SHARED)
 
 
 class LastPods:
-    """The nodes, volumes and Deployments of a cluster. The last two are empty if they could not be read."""
+    """The nodes, volumes, Deployments and CSIDrivers of a cluster. The last three are empty if they could not be read."""
 
     def __init__(
-        self, nodes: Iterable[objects.Node], volumes: Iterable[PersistentVolume], deployments: Iterable[Deployment]
+        self,
+        nodes: Iterable[objects.Node],
+        volumes: Iterable[PersistentVolume],
+        deployments: Iterable[Deployment],
+        drivers: Iterable[CsiDriver] = (),
     ) -> None:
         self._nodes = list(nodes)
         self._deployments: dict[str, Deployment] = {deployment.key: deployment for deployment in deployments}
+        self._attaches = {driver.metadata.name: driver.spec.attach_required for driver in drivers}
         self._by_claim: dict[tuple[str, str], PersistentVolumeSpec] = {}
         for volume in volumes:
             if volume.status.phase == "Bound":
@@ -89,15 +107,17 @@ class LastPods:
         candidates = [node for node in self._nodes if node.metadata.name != lost]
         storage, candidates = self._storage(pod, candidates)
         obstacle = _eviction_obstacle(pod, kind) or _placement_obstacle(pod, deployment, candidates)
+        on_replicas = _OWN_REPLICAS if kind == "StatefulSet" else _NO_REPLICAS  # Those of a StatefulSet share no volume.
         if storage is not None and storage is not _SHARED:
-            return Cause(limits.UNTIL_REPAIR, f"{count}, and {storage.because}", f"{_NO_REPLICAS} {storage.remedy}", workload)
+            because = f"{count}, and {storage.because}"
+            return Cause(limits.UNTIL_REPAIR, because, f"{on_replicas} {storage.remedy}", workload, unchecked=storage.unchecked)
         if obstacle is not None:
-            remedy = obstacle.remedy if storage is None and kind != "StatefulSet" else f"{_NO_REPLICAS} {obstacle.remedy}"
+            remedy = obstacle.remedy if storage is None and kind != "StatefulSet" else f"{on_replicas} {obstacle.remedy}"
             return Cause(limits.UNTIL_REPAIR, f"{count}, {obstacle.because}", remedy, workload)
         because = count if storage is None else f"{count}, and {storage.because}"
         remedy = _stateless_remedy(deployment, ready) if storage is None else storage.remedy
         if api_loss is None:
-            return Cause(limits.MINUTES, because, remedy, workload)
+            return Cause(limits.MINUTES, because, remedy, workload, unchecked=_NO_ROOM)
         if remedy in {_SOONER, _ONE_COPY}:
             remedy = "Move the Pod to another node, or run the control plane on three nodes."
         return Cause(limits.UNTIL_REPAIR, f"{because}, and {api_loss.because}", remedy, workload)
@@ -114,7 +134,7 @@ class LastPods:
                 mobilities.add(_UNREAD)
                 continue
             reaching = [node for node in nodes if _selects(bound.node_affinity.required, node)]
-            mobilities.add(_LOCAL if nodes and not reaching else _persistent_mobility(bound))
+            mobilities.add(_LOCAL if nodes and not reaching else _persistent_mobility(bound, self._attaches))
             nodes = reaching
         return next((mobility for mobility in _WORST_FIRST if mobility in mobilities), None), nodes
 
@@ -136,14 +156,16 @@ def _inline_mobility(volume: Volume) -> Weakness | None:
         if path.startswith(_ON_EVERY_NODE):
             return None
         return _DEVICE if path.startswith("/dev/") else _LOCAL
-    driver = "" if volume.csi is None else volume.csi.driver
-    if volume.nfs is not None or volume.cephfs is not None or any(share in driver for share in _FILE_SHARES):
+    if volume.csi is not None:  # Kubernetes never attaches one that is defined in a Pod.
+        return None if volume.csi.read_only else _SHARED
+    if volume.nfs is not None or volume.cephfs is not None:
         return _SHARED
-    is_disk = any(source is not None for source in (volume.iscsi, volume.rbd, volume.fc))
-    return _ATTACHED if is_disk else None
+    if any(source is not None for source in (volume.iscsi, volume.rbd, volume.fc)):
+        return _ATTACHED
+    return None if volume.ends_with_pod else _UNKNOWN_TYPE
 
 
-def _persistent_mobility(volume: PersistentVolumeSpec) -> Weakness | None:
+def _persistent_mobility(volume: PersistentVolumeSpec, attaches: Mapping[str, bool]) -> Weakness | None:
     """The evicted Pod stays Terminating for as long as its node is dead, and so keeps what only one may use."""
     if volume.host_path is not None:
         return _inline_mobility(volume)
@@ -151,7 +173,14 @@ def _persistent_mobility(volume: PersistentVolumeSpec) -> Weakness | None:
         return _ATTACHED
     if not {"ReadWriteMany", "ReadOnlyMany"}.isdisjoint(volume.access_modes):
         return _SHARED
-    return _inline_mobility(volume) or _ATTACHED
+    if volume.csi is None:
+        return _inline_mobility(volume)
+    driver = volume.csi.driver
+    if driver == _LONGHORN_DRIVER:
+        return _LONGHORN
+    if driver not in attaches:
+        return _UNKNOWN_DRIVER
+    return _ATTACHED if attaches[driver] else _SHARED
 
 
 def _eviction_obstacle(pod: Pod, kind: str) -> Weakness | None:

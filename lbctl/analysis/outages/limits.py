@@ -70,10 +70,11 @@ class Weakness:
 
     because: str = ""
     remedy: str = ""
+    unchecked: str = ""
 
     def costs(self, outage: Outage) -> Cause:
         """Return it as the cause of an outage."""
-        return Cause(outage, self.because, self.remedy)
+        return Cause(outage, self.because, self.remedy, unchecked=self.unchecked)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +88,8 @@ class Cause:
     """The owner of the Pods, as in "Deployment default/wiki", if it has no Pod on another node."""
     of_controller: bool = False
     """Whether a route has it from its ingress controller."""
+    unchecked: str = ""
+    """What the outage depends on, but was not checked. It names no Service, so that it is said once."""
 
     @property
     def rank(self) -> tuple[Outage, bool]:

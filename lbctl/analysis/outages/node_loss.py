@@ -78,7 +78,7 @@ class NodeLoss:
         key = ServiceKey(backend.key)
         service = self._site.services.get(key)
         if service is not None and service.spec.type == "ExternalName":
-            return []
+            return [Cause(limits.NO_OUTAGE, unchecked="backends of type ExternalName: lbctl does not follow their names")]
         ports = () if service is None else service.spec.ports
         names = [port.name for port in ports or () if backend.port in {port.port, port.name} and port.protocol == "TCP"]
         if not names or not self._site.ready[key]:

@@ -5,6 +5,7 @@ kind: ClusterRole
 metadata: {name: "metallb-system:application-reader", labels: {app: metallb}}
 rules:
 - {apiGroups: [""], resources: [pods, persistentvolumes], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [csidrivers], verbs: [list]}
 - {apiGroups: [apps], resources: [deployments], verbs: [list]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [get, list]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, gateways, gatewayclasses], verbs: [get, list]}

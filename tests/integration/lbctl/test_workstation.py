@@ -17,7 +17,7 @@ from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
 from lbctl import subjects
 from lbctl.facts import api
-from lbctl.facts.workloads import PERSISTENT_VOLUMES
+from lbctl.facts.workloads import CSI_DRIVERS, PERSISTENT_VOLUMES
 from lbctl.routes.read import OTHER_ROUTES
 from metallb_py.kube.resources import (
     ENDPOINT_SLICES,
@@ -343,13 +343,14 @@ async def test_what_if_reads_volumes_beside_metallb_with_permission_only_to_list
         await cluster.set_status(PODS, node, phase="Running", conditions=[{"type": "Ready", "status": "True"}])
     owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "wiki-5d9f", "uid": "wiki"}
     owned = default | {"labels": {"pod-template-hash": "5d9f"}, "ownerReferences": [owner]}
-    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "own", "downwardAPI": {}}]
     await cluster.add(PODS, "wiki", owned, spec={"containers": [{"name": "wiki", "image": "wiki"}], "volumes": volumes})
     await cluster.endpoint("web", "n2")
     endpoint = {"addresses": ["198.18.0.1"], "nodeName": "n2", "targetRef": {"kind": "Pod", "name": "wiki"}}
     await cluster.client.patch(ENDPOINT_SLICES, "web-1", {"endpoints": [endpoint]}, namespace="default")
-    spec = {"accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Gi"}, "claimRef": default | {"name": "data"}}
-    await cluster.add(PERSISTENT_VOLUMES, "data", spec=spec | {"nfs": {"server": "192.0.2.9", "path": "/data"}})
+    spec = {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "claimRef": default | {"name": "data"}}
+    await cluster.add(PERSISTENT_VOLUMES, "data", spec=spec | {"csi": {"driver": "files", "volumeHandle": "data"}})
+    await cluster.add(CSI_DRIVERS, "files", spec={"attachRequired": False})
     await cluster.client.patch(PERSISTENT_VOLUMES, "data", {"status": {"phase": "Bound"}}, subresource="status")
     await allow(cluster, "lister", {"apiGroups": ["*"], "resources": ["*"], "verbs": ["list"]})
     assert await lbctl("what-if", "--kubeconfig", str(cluster.server.kubeconfig), "--as", "lister") == 0

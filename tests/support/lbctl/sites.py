@@ -7,7 +7,7 @@ from itertools import count
 
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.applications import Applications
-from lbctl.facts.workloads import DEPLOYMENTS, PERSISTENT_VOLUMES, PODS, TEMPLATE_HASH
+from lbctl.facts.workloads import CSI_DRIVERS, DEPLOYMENTS, PERSISTENT_VOLUMES, PODS, TEMPLATE_HASH
 from lbctl.routes.model import Backend, Ingress, Listed, ListOutcome, PathMatch, Rule
 from speaker.inputs.stores import CONTROL_PLANE_LABEL
 from tests.support.lbctl.clusters import a_cluster, a_node, a_pod, a_pool, a_service, an_advertisement, an_object
@@ -92,6 +92,9 @@ class SiteBuilder:
         self._documents.append(an_object("PersistentVolume", name, "", spec=spec, status={"phase": phase}))
         return {"persistentVolumeClaim": {"claimName": name}}
 
+    def csi_driver(self, name, *, attaches):
+        self._documents.append(an_object("CSIDriver", name, "", spec={"attachRequired": attaches}))
+
     def deployment(self, name, **spec):
         self._documents.append(an_object("Deployment", name, "default", spec=spec))
 
@@ -118,7 +121,8 @@ class SiteBuilder:
         volumes = tuple(map(PERSISTENT_VOLUMES.from_mapping, self.find("PersistentVolume")))
         deployments = tuple(map(DEPLOYMENTS.from_mapping, self.find("Deployment")))
         ingresses = Listed(tuple(self._ingresses), ListOutcome.COMPLETE)
-        return Applications(ingresses, pods, volumes=volumes, deployments=deployments)
+        drivers = tuple(map(CSI_DRIVERS.from_mapping, self.find("CSIDriver")))
+        return Applications(ingresses, pods, volumes=volumes, deployments=deployments, csi_drivers=drivers)
 
     def forecast(self, node=None):
         return forecast(self.facts(), self.applications(), node)

@@ -24,6 +24,8 @@ def affinity(selector, kind="nodeAffinity"):
 
 def a_site(**options):
     site = SiteBuilder(**options)
+    for driver, attaches in {"block.example.org": True, "nfs.example.org": True, "files.example.org": False}.items():
+        site.csi_driver(driver, attaches=attaches)
     for number, node in enumerate(site.find("Node"), 1):
         node["metadata"]["labels"] |= {HOSTNAME: f"n{number}", "size": str(number)}
     return site
@@ -50,7 +52,9 @@ def assert_cause(cause, outage, because, remedy):
         ("ReadWriteOnce", DISK, "until repair", "stays attached"),
         ("ReadWriteOncePod", NFS, "until repair", "stays attached"),
         ("ReadWriteOnce", NFS, "minutes", "can move"),
-        ("ReadWriteOnce", {"csi": {"driver": "nfs.csi.k8s.io"}}, "minutes", "can move"),
+        ("ReadWriteOnce", {"csi": {"driver": "files.example.org"}}, "minutes", "can move"),
+        ("ReadWriteOnce", {"csi": {"driver": "nfs.example.org"}}, "until repair", "stays attached"),
+        ("ReadWriteOnce", {"csi": {"driver": "nfs.unlisted.example.org"}}, "until repair", "may stay attached"),
         ("ReadWriteMany", DISK, "minutes", "can move"),
         ("ReadWriteMany", NFS | {"phase": "Released"}, "until repair", "could not be read"),
     ],
@@ -59,6 +63,33 @@ def test_a_volume_decides_on_the_replacement_and_forbids_replicas(mode, volume, 
     site = a_site()
     cause = cause_of(site, pod={"volumes": [site.volume("data", mode, **volume)]})
     assert_cause(cause, outage, because, "Do not add replicas")
+
+
+@pytest.mark.parametrize(
+    ("driver", "reason"),
+    [("unlisted.example.org", "CSIDriver"), ("driver.longhorn.io", "deletion-policy"), ("files.example.org", "has room")],
+)
+def test_what_a_row_assumes_is_said_once_and_counted(driver, reason, capsys):
+    site = a_site()
+    for name in ("wiki", "shop"):
+        site.load_balancer(name, on=["n2"], pod={"volumes": [site.volume(name, csi={"driver": driver})]})
+    assert render_forecast(site.forecast(), None, "text") == 0
+    said, last = capsys.readouterr().out.splitlines()[-2:]
+    assert re.match(f"not checked: .*{reason}", said)
+    assert last == "2 outages predicted; 1 not checked."
+
+
+def test_an_external_name_behind_a_route_is_not_checked(capsys):
+    site = a_site()
+    site.ingress("nas", site.load_balancer("traefik"), type="ExternalName", on=[])
+    assert render_forecast(site.forecast(), 5, "text") == 0
+    assert capsys.readouterr().out.endswith("exceeds 5 s; 1 not checked.\n")
+
+
+def test_the_replicas_of_a_stateful_set_are_not_ruled_out():
+    site = a_site()
+    cause = cause_of(site, owner="StatefulSet", pod={"volumes": [site.volume("data", **DISK)]})
+    assert cause.remedy.startswith("Replicas help only if")
 
 
 def test_the_least_mobile_volume_counts():
@@ -80,6 +111,9 @@ def test_a_replacement_needs_one_node_that_suits_both_the_volume_and_the_pod():
         ({"volumes": [{"emptyDir": {}}, {"hostPath": {"path": "/etc/localtime"}}]}, "minutes", "one Pod", SCALE),
         ({"volumes": [{"hostPath": {"path": "/dev/ttyUSB0"}}]}, "until repair", "a device", "Do not add"),
         ({"volumes": [NFS]}, "minutes", "can move", "Do not add"),
+        ({"volumes": [{"csi": {"driver": "secrets.example.org", "readOnly": True}}]}, "minutes", "one Pod", SCALE),
+        ({"volumes": [{"csi": {"driver": "files.example.org"}}]}, "minutes", "can move", "Do not add"),
+        ({"volumes": [{"vsphereVolume": {}}]}, "until repair", "does not know", "Do not add"),
         (CLAIM, "until repair", "could not be read", "persistentvolumes"),
         ({"nodeSelector": {HOSTNAME: "n2"}}, "until repair", "nodeSelector", "another node"),
         ({"nodeSelector": {HOSTNAME: "n2"}, "volumes": [NFS]}, "until repair", "nodeSelector", "Do not add"),

@@ -7,6 +7,7 @@ metadata:
   labels: {{- include "metallb-py.labels" . | nindent 4 }}
 rules:
 - {apiGroups: [""], resources: [pods, persistentvolumes], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [csidrivers], verbs: [list]}
 - {apiGroups: [apps], resources: [deployments], verbs: [list]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses, ingressclasses], verbs: [get, list]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [httproutes, gateways, gatewayclasses], verbs: [get, list]}
