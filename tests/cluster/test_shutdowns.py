@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from lab.cluster import images
 from lab.cluster.handle import Cluster
-from lab.harness import events
+from lab.harness import events, workloads
 from lab.waiting import wait_for
 from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs
@@ -17,11 +18,30 @@ pytestmark = [long, recommended]
 RESTART_S = 10
 K3S_EXITS_S = 2
 HALT_S = 15
+SLOW_EXIT = "trap 'sleep 1; echo > /disk/exited; exit' TERM; echo > /disk/started; while :; do sleep 0.1; done"
 
 
 def redirects(cluster: Cluster) -> int:
     """Return how often a speaker has begun to redirect cluster IPs, as it does only for a silent host or a shutdown."""
     return logs(cluster).count('"cluster_ips_redirected"')
+
+
+def test_the_labs_poweroff_lets_a_container_finish_after_its_sigterm(cluster: Cluster) -> None:
+    disk = cluster.hosts["n3"].disk
+    mount = {"name": "disk", "mountPath": "/disk"}
+    container = {"name": "slow-exit", "image": images.WEB, "command": ["sh", "-c", SLOW_EXIT], "volumeMounts": [mount]}
+    deployment = workloads.workload("Deployment", container)
+    deployment["spec"]["template"]["spec"] |= {
+        "nodeName": "n3",
+        "volumes": [{"name": "disk", "hostPath": {"path": "/run/disk"}}],
+    }
+    cluster.apply(deployment)
+    wait_for((disk / "started").exists, "the container")
+    cluster.wait_installed("default")
+    with events.power_off(cluster, "n3", halt_s=HALT_S):
+        assert (disk / "exited").exists()
+    cluster.wait_nodes()
+    cluster.wait_installed()
 
 
 def test_a_restart_of_k3s_breaks_no_connection(cluster: Cluster) -> None:
