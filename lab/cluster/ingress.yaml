@@ -61,7 +61,7 @@ spec:
         - --global.checknewversion=false
         - --global.sendanonymoususage=false
         resources: {requests: {cpu: 100m}}
-        readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 2}
+        readinessProbe: {tcpSocket: {port: 80}, initialDelaySeconds: 0, periodSeconds: 2}
 ---
 apiVersion: v1
 kind: ServiceAccount
