@@ -105,6 +105,17 @@ INGRESS: Final = Section(
         Row("does neither", "ingress-neither", TWO_TIERS),
     ),
 )
+ONE_SERVER: Final = Section(
+    introduction=(
+        "## With one server\n\n"
+        "One of three nodes also runs the only control plane, as in stock k3s. Each runs Traefik, DNS and two tiers of Pods."
+    ),
+    subject="event",
+    rows=(
+        Row("the only server reboots, behind Traefik", "server-reboot", "ingress"),
+        Row("the only server reboots, with two tiers and DNS", "server-reboot", TWO_TIERS),
+    ),
+)
 ROUTED: Final = Section(
     introduction=(
         "## BGP as a client sees it\n\n"
@@ -125,8 +136,8 @@ ROUTED: Final = Section(
 )
 LAYER2: Final = Mode(
     columns={product: PRODUCTS[product] for product in ("default", "recommended", "strict-network", "metallb")},
-    sections=(FAILOVER, INGRESS),
-    scenarios=("maintenance", "silence-1.5", "power", "node-reboot", *INGRESS_VICTIMS),
+    sections=(FAILOVER, INGRESS, ONE_SERVER),
+    scenarios=("maintenance", "silence-1.5", "power", "node-reboot", *INGRESS_VICTIMS, "server-reboot"),
     default_runs=3,
     results_file="results.jsonl",
 )

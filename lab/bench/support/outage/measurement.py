@@ -12,6 +12,7 @@ import msgspec
 
 from lab.bench.support.host_load import HostLoad
 from lab.bench.support.outage.dead_backend import DeadBackend
+from lab.bench.support.outage.prediction import what_if
 from lab.bench.support.outage.scenarios import SCENARIOS, Scenario
 from lab.bench.support.testbed import CLEAN_S, Testbed, has_recovered
 from lab.cluster import stacked
@@ -58,6 +59,8 @@ class Result(msgspec.Struct, frozen=True):
     """When the announcing node's Traefik had dropped the victim's Pod."""
     cni: Cni = Cni.BRIDGE
     policies: bool = False
+    predicted: float | str | None = None
+    """What `lbctl what-if` said before the fault: seconds, or a word such as `until_repair`. None if it was not asked."""
 
     @property
     def lost_s(self) -> float:
@@ -77,6 +80,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
         Connections(bed.topology, bed.asked(name for name in targets if name != DNS), open_s=scenario.timeout_s) as held,
         bed.udp_flows([name + UDP for name in targets if name + UDP in bed.ips]) as udp,
     ):
+        predicted = what_if(bed, targets) if scenario.asks_what_if else {}
         held.confirm()
         udp.confirm()
         if scenario.role and bed.placement not in stacked.placements(bed.cluster, scenario.role):
@@ -118,6 +122,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
                     dropped_s=backend.dropped_s if backend else None,
                     cni=bed.topology.cni,
                     policies=bed.has_policies,
+                    predicted=predicted.get(target),
                 )
                 for target in targets
             ]

@@ -120,7 +120,21 @@ def _figures(cell: Cell) -> dict[str, str]:
     for measure, read in _FURTHER_MEASURES.items():
         if values := _worst(cell, read):
             figures[measure] = spread(values)
+    if predictions := _predictions(cell):
+        figures["`what-if` said"] = " or ".join(predictions)
     return figures
+
+
+def _predictions(cell: Cell) -> list[str]:
+    """Return the different answers that `lbctl what-if` gave before the runs."""
+    answers = set()
+    for run in cell:
+        for result in run:
+            if isinstance(result.predicted, str):
+                answers.add(result.predicted.replace("_", " "))
+            elif result.predicted is not None:
+                answers.add(f"{result.predicted:g} s")
+    return sorted(answers)
 
 
 def _worst(cell: Cell, figure: Callable[[Result], float | None]) -> list[float]:

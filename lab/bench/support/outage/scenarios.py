@@ -31,6 +31,8 @@ LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "standard": {},
     "stacked": {"stacked": True},
     "two-nodes": {"nodes": 2},
+    "one-server": {"one_server": True},
+    "one-server-one-agent": {"one_server": True, "nodes": 2},
     "routed": {},
 }
 """The options for lab.cluster.handle.up(). The layout `routed` gets the testbed of routed.py."""
@@ -50,6 +52,10 @@ SHUTDOWN_S: Final = 10
 OFF_S: Final = 15
 PROXY_LATE_S: Final = 8
 """With kubeadm, kube-proxy is a Pod, so other Pods start before it has rules."""
+K3S_EXITS_S: Final = 2
+SERVER_OFF_S: Final = 150
+"""By then the API server's clients have reached their longest backoff."""
+AFTER_RETURN_S: Final = 180
 
 
 @contextmanager
@@ -102,6 +108,17 @@ def _node_reboot(bed: Testbed) -> None:
         time.sleep(OFF_S)
 
 
+def _server_reboot(bed: Testbed) -> None:
+    shutdown = events.power_off(bed, bed.victim, halt_s=SHUTDOWN_S, embedded_s=K3S_EXITS_S)
+    with bed.cluster.hosts[bed.victim].own_uptime(), shutdown:
+        time.sleep(OFF_S)
+
+
+def _server_power_cut(bed: Testbed) -> None:
+    with bed.cluster.hosts[bed.victim].own_uptime(), bed.power_cut():
+        time.sleep(SERVER_OFF_S)
+
+
 def _speaker_killed(bed: Testbed) -> None:
     events.kill_speaker(bed, bed.victim)
     bed.cluster.wait_installed()
@@ -138,6 +155,8 @@ class Scenario:
     """The products that run it unless the command line names it."""
     role: Role | None = None
     """The victim's role behind an ingress controller. The run then lasts until Traefik has dropped the victim's Pod."""
+    asks_what_if: bool = False
+    """The results record what `lbctl what-if` has predicted."""
 
 
 def _reboot(seconds: int, products: tuple[str, ...]) -> Scenario:
@@ -164,6 +183,16 @@ _behind_ingress: Final = partial(
     layout="stacked",
     products=_COMPARED,
 )
+_one_server: Final = partial(
+    Scenario,
+    targets=("l2-local", "l2-cluster", "ingress", TWO_TIERS),
+    watch_s=AFTER_RETURN_S,
+    limit_s=AFTER_RETURN_S + 60,
+    layout="one-server",
+    products=_COMPARED,
+    asks_what_if=True,
+)
+_one_agent: Final = partial(_one_server, layout="one-server-one-agent")
 _routed: Final = partial(
     Scenario, targets=ROUTED, layout="routed", products=("default", "recommended", "plain-bfd", "metallb", "metallb-frr")
 )
@@ -206,6 +235,10 @@ SCENARIOS: Final = {
         limit_s=120,
         products=_COMPARED,
     ),
+    "server-reboot": _one_server("the only server reboots", _server_reboot),
+    "server-power": _one_server(f"the only server has no power for {SERVER_OFF_S} s", _server_power_cut),
+    "server-reboot-one-agent": _one_agent("one agent: the only server reboots", _server_reboot),
+    "server-power-one-agent": _one_agent(f"one agent: the only server has no power for {SERVER_OFF_S} s", _server_power_cut),
     "killed": Scenario("a speaker is killed and restarts", _speaker_killed),
     **{f"silence-{s}": Scenario(f"a node is silent for {s} s", partial(_interruption, s)) for s in SILENCES_S},
     "flap": Scenario(f"a node loses carrier for {FLAP_S} s", partial(_interruption, FLAP_S, keeps_carrier=False)),

@@ -50,6 +50,11 @@ def test_udp_flows_that_stay_unanswered_are_shown_although_they_did_not_move() -
     assert (row["UDP flows moved"], row["UDP flows unanswered"]) == ("0", "7")
 
 
+def test_a_row_shows_each_different_answer_of_what_if() -> None:
+    results = [msgspec.structs.replace(RELEASED, predicted=answer) for answer in (1.5, "until_repair", 1.5)]
+    assert first_row(results)["`what-if` said"] == "1.5 s or until repair"
+
+
 def test_the_chart_shows_the_two_tier_site_if_that_was_measured() -> None:
     power_cut = msgspec.structs.replace(RELEASED, target="l2-cluster")
     two_tiers = msgspec.structs.replace(RELEASED, scenario="ingress-leader", target="two-tiers", failed_at=[0.1] * 10)
