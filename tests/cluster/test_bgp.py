@@ -35,6 +35,7 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
         cluster.kubectl(
             "patch", "bgppeer/router", "-n", NAMESPACE, "--type=merge", '--patch={"spec": {"bfdProfile": "patient"}}'
         )
+        router.query("configure\nrouter bgp 64513\nneighbor nodes bfd")
         await until(lambda: router.query("show bfd peers").count("Status: up") == len(cluster.nodes), "the BFD sessions")
     await assert_no_route_changes(cluster, router, lambda: events.roll_out_speakers(cluster))
 

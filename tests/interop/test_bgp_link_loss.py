@@ -37,6 +37,8 @@ async def test_routes_return_after_a_bfd_failure_with_a_router_that_has_dynamic_
     monkeypatch.setattr("speaker.bgp.sessions.bfd_gate.BLOCK_MAX_S", 10 * PATIENCE_S)  # Only a probe can end the block.
     example = Router(kind=kind, asn=0, router_id="", more=(DOCS / f"examples/routers/{kind}.conf").read_text(encoding="utf-8"))
     assert example.more in (DOCS / "how-to/routers.md").read_text(encoding="utf-8")
+    if kind is Kind.FRR:
+        example = Router(kind=kind, asn=0, router_id="", more=f"{example.more}router bgp 64513\n neighbor nodes bfd\n")
     here = IPv4Address("192.168.20.10")
     neighbor = replace(FRR_NEAR, peer=ip_address("192.168.20.1"), local=here, local_as=64512, peer_as=64513, router_id=here)
     with wired(), started(example, GOBGP_NS, tmp_path / kind) as router:

@@ -141,8 +141,9 @@ async def test_routers_have_notice_withdrawal_and_cease_or_keep_the_routes_until
     assert "keeps hears 198.18.0.1/32 (clist (65535,0))" not in routers.log()
 
     # The next speaker has one route more and one less.
-    async with running(tmp_path / "run") as us:
+    async with running(tmp_path / "run") as us, watching(us) as watch:
         assert routers.has("keeps4") == routers.frr.routes().keys() == {ONE, TWO}
+        watch.want([watched(one, detect_multiplier=30) for one in NEIGHBORS])  # FRR 10.3 admits no neighbor whose BFD is down.
         us.want(NEIGHBORS, routes(ONE, THREE))
         await us.until(lambda: routers.everywhere(ONE, THREE), "all have what the next speaker announces")
     gone, new = f"keeps.ipv4 > removed [sole] {TWO}", f"keeps.ipv4 > added [best] {THREE}"
@@ -154,9 +155,13 @@ async def test_routers_have_notice_withdrawal_and_cease_or_keep_the_routes_until
 async def test_a_busy_frr_keeps_the_routes_although_bfd_ends(routers: Witnesses, tmp_path: Path) -> None:
     bgpd = int((routers.frr.folder / "bgpd.pid").read_text())
     # FRR replaces its BFD session when BGP first comes up. If that session was up, BGP flaps.
-    async with running(tmp_path / "run") as us:
+    async with running(tmp_path / "run") as us, watching(us) as watch:
+        watch.want([watched(FRR, detect_multiplier=30)])  # FRR 10.3 admits no neighbor whose BFD is down.
         us.want([FRR], {})
         await us.until(lambda: "interface port" in routers.frr.query("show bfd peers"), "FRR's final BFD session")
+        await us.supervisor.leave()
+        await watch.leave()
+    await us.until(lambda: "Status: Up" not in routers.frr.query("show bgp neighbors"), "bgpd knows that BFD has ended")
 
     async with running(tmp_path / "run") as us, watching(us) as watch:
         watch.want([watched(FRR, detect_multiplier=30)])
