@@ -32,6 +32,7 @@ from config.rules import (
     PING,
     PREFIXES,
     RESERVED,
+    ROUTE_FAILOVER,
     WEIGHT,
 )
 from config.suggestions import nearest
@@ -137,6 +138,12 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
         ),
         "BGPAdvertisement": (
             Annotation(ALLOWED_COMMUNITIES, "65000:*,no-export", "Communities that Services may add."),
+            Annotation(
+                ROUTE_FAILOVER,
+                "true",
+                "Routers leave a dead node without BFD, and connections survive a rehash. Routes get a MED, so nothing else "
+                "may advertise the same IPs.",
+            ),
             Annotation(WEIGHT, "endpoints", "Weight routes by each node's endpoint count, for externalTrafficPolicy: Local."),
         ),
         "BGPPeer": (Annotation(GTSM, "true", "Accept packets only from a directly connected peer (RFC 5082)."),),

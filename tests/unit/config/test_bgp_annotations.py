@@ -63,6 +63,18 @@ class TestAdvertisements:
         assert said in problem.message
         assert bool(result.config.bgp_advertisements) == (severity is Severity.WARNING)
 
+    def test_route_failover_is_on_only_with_true(self) -> None:
+        for advertisement, is_on in (
+            (an_ad(), False),
+            (annotated(an_ad(), "route-failover", "false"), False),
+            (annotated(an_ad(), "route-failover", "true"), True),
+        ):
+            (model,) = compiled(advertisement).config.bgp_advertisements
+            assert model.route_failover is is_on
+        ((_, path, message),) = errors(compiled(annotated(an_ad(), "route-failover", "yes")))
+        assert path == 'metadata.annotations["lb.metallb-py.io/route-failover"]'
+        assert "neither true nor false" in message
+
     def test_only_weighting_by_endpoints_is_accepted(self) -> None:
         assert [one.weighted for one in compiled(an_ad()).config.bgp_advertisements] == [False]
         assert [one.weighted for one in compiled(annotated(an_ad(), "weight", "endpoints")).config.bgp_advertisements] == [True]
