@@ -40,7 +40,7 @@ class Evidence(msgspec.Struct, frozen=True, array_like=True):
     conntrack_full: bool = False
     """Whether that explains the node's NotForwarding. It then drops new connections, but still serves the open ones."""
     forwarding_off: bool = False
-    """Whether the node only avoids endpoints, as in a strict network. It then answers no steering probes."""
+    """Whether the node answers no steering probes. Only 0.13 says so, in a strict network; later ones publish no evidence."""
 
     def is_unplugged(self, subnets: Iterable[Network]) -> bool:
         """Return whether the node's link in one of these subnets is dead."""

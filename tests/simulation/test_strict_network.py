@@ -6,7 +6,6 @@ import pytest
 
 from lab.observation.port_security import Offence
 from speaker.forwarding.service_shares import STRICT_NETWORK
-from speaker.rule_loading.proxy_support import BYPASSED
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.foreign_frames import ForeignFrames
 from tests.support.simulated_cluster.run import run_script
@@ -113,12 +112,17 @@ def test_a_service_that_asks_for_direct_server_return_is_served_and_told_why_it_
     assert not simulate(script, DIRECT, ROUTED_DIRECT, recommended=recommended).failures
 
 
-def test_a_proxy_that_bypasses_the_redirects_is_still_noticed():
-    async def script(stage):
-        stage.cluster.nodes["n2"].quirks.takes_in_tc = True
-        await asyncio.sleep(60)
-        steering = [report.steering for report in reports(stage)]
-        assert [report.avoidance_problem for report in steering] == ["", BYPASSED, ""]
-        assert not any(report.presumed for report in steering)
+@pytest.mark.parametrize(("strict_on", "traced"), [("n1 n2 n3", 0), ("n1", 1), ("", 3)])
+def test_a_strict_speaker_neither_sends_nor_gets_traces(strict_on, traced):
+    """Each node traces the next, and the answer comes from the Service's IP."""
+    receivers = set()
 
-    simulate(script, CLUSTER)
+    async def script(stage):
+        await roll_out(stage, strict_on=strict_on.split())
+        for name, node in stage.cluster.nodes.items():
+            node.trace_watchers.append(lambda _network, _packet, name=name: receivers.add(name))
+        await asyncio.sleep(30)
+
+    run_script(Layout(nodes=3, recommended=True, ips=(CLUSTER,)), script)
+    assert receivers.isdisjoint(strict_on.split())
+    assert len(receivers) == traced

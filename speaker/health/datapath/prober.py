@@ -39,9 +39,13 @@ class ProbePace(Enum):
 
 
 class DataPathProber:
-    """Schedules and evaluates this node's data path probes of other nodes. `sends_syns` is that of DataPath."""
+    """Schedules and evaluates this node's data path probes of other nodes.
+
+    `sends_syns` is that of DataPath, and covers traces too: their answer, Time Exceeded, comes from the Service's IP.
+    """
 
     def __init__(self, *, sends_syns: bool = True) -> None:
+        self._sends_traces = sends_syns
         self._new_path = partial(DataPath, sends_syns=sends_syns)
         self._paths: dict[tuple[str, NodeName], DataPath] = {}
         self._macs: dict[IPAddress, bytes] = {}
@@ -99,7 +103,7 @@ class DataPathProber:
                 path.skip_round()
             else:
                 del self._paths[scope, node]
-        if self._is_regular_round:
+        if self._is_regular_round and self._sends_traces:
             effects += self._traces.traces(world, groups.values(), self._macs)
         self._loss.sent(effects)
         return effects
