@@ -7,7 +7,7 @@ from typing import Final
 from lbctl.analysis import strict_network
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
-from lbctl.analysis.doctor import cluster, configuration, processes
+from lbctl.analysis.doctor import closed_ports, cluster, configuration, processes
 from lbctl.analysis.doctor.framework import Check, CheckResult, run_check
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
@@ -103,6 +103,7 @@ CHECKS: Final = (
         title_with_findings="traffic steering is off or limited on some nodes",
         advisory=True,
         unverified=steering.not_checked,
+        untestable=steering.untraced,
     ),
     Check(
         "configuration",
@@ -139,6 +140,14 @@ CHECKS: Final = (
         strict_network.check,
         title="all speakers are set up for a strict network: no connection forwarding, stand-ins or forwarding checks",
         advisory=True,
+    ),
+    Check(
+        "processes",
+        "strict nodes drop packets to closed ports",
+        closed_ports.check,
+        title_with_findings="strict nodes pass on packets to closed ports",
+        advisory=True,
+        unverified=closed_ports.unsurveyed,
     ),
     Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
     Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
