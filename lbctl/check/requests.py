@@ -1,14 +1,15 @@
 """Finds Services in files that would stay pending, by running the controller's allocation on empty pools. Pure.
 
 All findings are warnings, because the cluster may have more than the files. Whatever a patch or a template may change is
-skipped.
+reported as not checked.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
@@ -24,10 +25,13 @@ from controller.decide.ipam.ledger import Ledger
 from controller.decide.ipam.request import Refusal, Request
 from controller.decide.reason import Reason
 from controller.decide.world import Family, FamilyPolicy, Service
-from lbctl.documents import Document, placeholders
+from lbctl.documents import NO_OBJECT_REF, Document, FileProblem, placeholders
 from lbctl.documents.trees import at, metadata_map, reference, walk
+from lbctl.gitops.files import real
 from lbctl.gitops.releases import Release
+from lbctl.gitops.repository import LEFT_OUT
 from lbctl.gitops.units import Unit
+from lbctl.migrate import pins
 from metallb_py.kube import objects
 
 _REMEDIES: Final = {
@@ -38,6 +42,7 @@ _REMEDIES: Final = {
     Reason.WRONG_FAMILY: "correct the request, or spec.ipFamilies and spec.ipFamilyPolicy",
 }
 """The refusals that files prove, the most telling first. Those about namespaces and labels depend on how they are applied."""
+_RENDER: Final = "pipe the rendered objects, with the pools, to lbctl check -"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,76 +52,134 @@ class _Requester:
     document: Document
     service: Service
 
-    def warning(self, code: str, message: str, remedy: str) -> tuple[Document, Problem]:
-        """Return a warning about the Service."""
-        finding = Finding("", code, message, remedy, severity=Severity.WARNING)
-        return self.document, Problem.of(reference(self.document.value), finding)
+
+@dataclass(frozen=True, slots=True)
+class _Pools:
+    """The configuration of each unit whose pools are known, and why there may be other pools."""
+
+    configs: Sequence[Config]
+    doubt: str
 
 
 def problems(
     documents: Sequence[Document], units: Sequence[Unit], releases: Sequence[Release]
 ) -> Iterator[tuple[Document, Problem]]:
-    """Yield the requests that no unit's pools can serve, and the IPs that one unit requests twice."""
+    """Yield the requests that no unit's pools can serve, the IPs that one unit requests twice, and what was not checked."""
     by_unit: dict[str, list[_Requester]] = defaultdict(list)
-    for requester in _requesters(documents, releases):
-        by_unit[requester.document.unit].append(requester)
-    ledgers = _ledgers(units)
+    for document, service in _services(documents, releases):
+        if isinstance(service, str):
+            yield _warning(document, LEFT_OUT, service, _RENDER)
+        else:
+            by_unit[document.unit].append(_Requester(document, service))
+    pools = _pools(units)
     for requesters in by_unit.values():
         yield from _requested_twice(requesters)
         for requester in requesters:
-            if refusal := _refusal(requester, ledgers):
-                message = f"the pools in these files cannot serve it: {refusal.detail}"
-                yield requester.warning("unservable", message, _REMEDIES[refusal.reason])
+            yield from _against_pools(requester, pools)
 
 
-def _is_final(document: Document) -> bool:
-    """Return whether a document reaches the cluster as it was read."""
-    return not document.altered and not any(placeholders.describe(value) for _, value in walk(document.value))
+def in_texts(texts: Iterable[tuple[str, str]], documents: Sequence[Document], units: Sequence[Unit]) -> Iterator[FileProblem]:
+    """Yield a problem for each IP that a patch or another chart's values request. `texts` are the files' names and contents."""
+    pools = _pools(units)
+    by_file = defaultdict(list)
+    for document in documents:
+        by_file[real(document.file)].append(document)
+    for file, text in texts:
+        for line, value in pins.outside_services(text, by_file[real(file)]):
+            yield FileProblem(file, Problem.of(NO_OBJECT_REF, _of_pin(value, pools)), line)
 
 
-def _requesters(documents: Sequence[Document], releases: Sequence[Release]) -> Iterator[_Requester]:
-    """Yield the Services of our class that have a request. One that a unit defines twice has a patch or a variant."""
+def _of_pin(value: str, pools: _Pools) -> Finding:
+    try:
+        addresses = [ip_address(entry.strip()) for entry in value.split(",")]
+    except ValueError:
+        addresses = []
+    for address in addresses:
+        in_a_pool = any(config.pool_of([address]) for config in pools.configs)
+        if not in_a_pool and not pools.doubt:
+            message = f"{address} is requested here, but is in none of the pools in these files"
+            return Finding("", "unservable", message, _REMEDIES[Reason.NOT_IN_A_POOL], severity=Severity.WARNING)
+    message = f"the request for {value}: it is no part of a Service, and lbctl renders no charts or patches"
+    return Finding("", LEFT_OUT, message, _RENDER, severity=Severity.WARNING)
+
+
+def _warning(document: Document, code: str, message: str, remedy: str) -> tuple[Document, Problem]:
+    finding = Finding("", code, message, remedy, severity=Severity.WARNING)
+    return document, Problem.of(reference(document.value), finding)
+
+
+def _why_not_final(document: Document) -> str:
+    """Return why a document may reach the cluster with another spec or other annotations of ours; empty if it will not."""
+    if document.altered:
+        return "a patch or an overlay may change it"
+    for path, value in walk(document.value):
+        matters = path.startswith("spec") or "metallb" in path
+        if matters and placeholders.describe(value):
+            return f"{path} has a placeholder"
+    return ""
+
+
+def _services(documents: Sequence[Document], releases: Sequence[Release]) -> Iterator[tuple[Document, Service | str]]:
+    """Yield each Service of our class that has a request, or why it cannot be judged."""
     classes = {at(release.values, "loadBalancerClass", "") for release in releases} or {""}
     services = [document for document in documents if at(document.value, "kind", "") == "Service"]
     definitions = Counter((document.unit, reference(document.value)) for document in services)
     for document in services:
-        if definitions[document.unit, reference(document.value)] > 1 or not _is_final(document):
-            continue
         try:
             service = observe.service(msgspec.convert(document.value, objects.Service))
-        except msgspec.ValidationError:
+        except msgspec.ValidationError as error:
+            if at(document.value, "spec.type", "") == "LoadBalancer":
+                yield document, f"it is no valid Service: {error}"
+            continue
+        has_request = service.wanted_addresses or service.wanted_pool
+        if not has_request or service.wanted_host_part:  # services.py checks host parts.
             continue
         is_ours = service.load_balancer and all(serves(configured, service.load_balancer_class) for configured in classes)
-        has_request = service.wanted_addresses or service.wanted_pool
-        if is_ours and has_request and not service.wanted_host_part:  # services.py checks host parts.
-            yield _Requester(document, service)
+        if definitions[document.unit, reference(document.value)] > 1:
+            yield document, "its request: it is defined twice, as with a patch or a variant"
+        elif why := _why_not_final(document):
+            yield document, f"its request: {why}"
+        elif is_ours:
+            yield document, service
 
 
-def _ledgers(units: Sequence[Unit]) -> list[Ledger]:
-    """Return an empty ledger for each unit that has pools; none if any pool is invalid or may yet change."""
-    ledgers = []
+def _pools(units: Sequence[Unit]) -> _Pools:
+    configs = []
+    doubt = ""
     for unit in units:
         pools = [document for ref, same in unit.documents.items() if ref.kind == "IPAddressPool" for document in same]
-        all_valid = len(pools) == len(unit.alone.config.pools)
-        if not all_valid or not all(map(_is_final, pools)):
-            return []
-        if pools:
-            ledgers.append(Ledger(unit.alone.config))
-    return ledgers
+        changing = [reference(pool.value).name for pool in pools if _why_not_final(pool)]
+        if changing:
+            doubt = f"a patch or a placeholder may change pool {join_limited(changing, 3)}"
+        elif len(pools) != len(unit.alone.config.pools):
+            doubt = "a pool is invalid"
+        elif pools:
+            configs.append(unit.alone.config)
+    if not configs and not doubt:
+        doubt = "these files have no pool"
+    return _Pools(configs, doubt)
 
 
-def _refusal(requester: _Requester, ledgers: Sequence[Ledger]) -> Refusal | None:
-    """Return why a Service is refused whichever pools and IP families its cluster has."""
+def _against_pools(requester: _Requester, pools: _Pools) -> Iterator[tuple[Document, Problem]]:
+    """Yield a warning unless some pools serve the Service, with some of the IP families that its cluster may have."""
     service = requester.service
+    doubt = pools.doubt
     refusals = []
     for family in _possible_families(requester):
         request = Request(service.key, family, service.labels, service.wanted_addresses, service.wanted_pool)
-        for ledger in ledgers:
-            result = allocate(request, ledger)
-            if not isinstance(result, Refusal) or result.reason not in _REMEDIES:
-                return None
+        for config in pools.configs:
+            result = allocate(request, Ledger(config))
+            if not isinstance(result, Refusal):
+                return
+            if result.reason not in _REMEDIES:
+                doubt = "its pool serves only some namespaces or labels"
             refusals.append(result)
-    return min(refusals, key=lambda refusal: list(_REMEDIES).index(refusal.reason), default=None)
+    if doubt:
+        yield _warning(requester.document, LEFT_OUT, f"its request: {doubt}", "lbctl diff checks it against the cluster")
+        return
+    refusal = min(refusals, key=lambda refusal: list(_REMEDIES).index(refusal.reason))
+    message = f"the pools in these files cannot serve it: {refusal.detail}"
+    yield _warning(requester.document, "unservable", message, _REMEDIES[refusal.reason])
 
 
 def _possible_families(requester: _Requester) -> Sequence[Family]:
@@ -148,4 +211,4 @@ def _requested_twice(requesters: Sequence[_Requester]) -> Iterator[tuple[Documen
         cause = conflict.cause if conflict.port is None else f"both use port {conflict.port[1]}/{conflict.port[0]}"
         message = f"{conflict.address} is also requested by {holders}, and cannot be shared: {cause}"
         remedy = "request another IP, or give both the same metallb.io/allow-shared-ip and different ports"
-        yield requester.warning("requested-twice", message, remedy)
+        yield _warning(requester.document, "requested-twice", message, remedy)

@@ -7,27 +7,33 @@ a warning, because it may be in the cluster. Secrets are not looked up.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from config import dangling, known_annotations
 from config.cross_validation import ReferencePolicy
 from config.model import ObjectRef
-from config.problem import Finding, Problem
+from config.problem import Finding, Problem, Severity
 from lbctl.check import envelope, foreign, misplaced, requests, services
 from lbctl.documents import Document, FileProblem, placeholders
 from lbctl.documents.trees import at, metadata_map, reference
 from lbctl.gitops import values
 from lbctl.gitops.files import real
 from lbctl.gitops.releases import Release, namespaces
-from lbctl.gitops.repository import is_configuration
+from lbctl.gitops.repository import LEFT_OUT, is_configuration
 from lbctl.gitops.units import Unit, compile_units
 from lbctl.options import DEFAULT_NAMESPACE
 
 
-def check(documents: Sequence[Document], namespace: str | None = None, releases: Sequence[Release] = ()) -> list[FileProblem]:
+def check(
+    documents: Sequence[Document],
+    namespace: str | None = None,
+    releases: Sequence[Release] = (),
+    texts: Iterable[tuple[str, str]] = (),
+) -> list[FileProblem]:
     """Return all findings, in the order of the documents and their lines.
 
     `namespace` is where the daemons run: by default that of the Helm `releases`, or else metallb-system.
+    `texts` has the name and content of each file.
     """
     detected = namespaces(releases) or [DEFAULT_NAMESPACE]
     watched = [namespace] if namespace else detected
@@ -50,7 +56,7 @@ def check(documents: Sequence[Document], namespace: str | None = None, releases:
     for release in releases:
         problems += ((release.source, problem) for problem in values.problems(release))
     located = (FileProblem(document.file, problem, document.line_of(problem.path)) for document, problem in problems)
-    return list(dict.fromkeys(located))
+    return list(dict.fromkeys((*located, *requests.in_texts(texts, documents, units))))
 
 
 def _of_each_document(
@@ -93,6 +99,9 @@ def _document_findings(document: Document, watched: Sequence[str], *, alone: boo
         namespace = ref.namespace if ref.namespace in watched else watched[0]
         yield from envelope.problems(value, namespace)
         yield from known_annotations.unknown(ref.kind, metadata_map(value, "annotations"))
+        if secret := at(value, "spec.passwordSecret.name", ""):
+            message = f"Secret {secret}: lbctl reads no Secrets from files"
+            yield Finding("spec.passwordSecret", LEFT_OUT, message, "", severity=Severity.WARNING)
     elif ref.kind == "Service" and value.get("apiVersion") == "v1":
         yield from services.findings(value, with_bgp=with_bgp)
     elif finding := foreign.finding(document, alone=alone):

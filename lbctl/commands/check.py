@@ -6,6 +6,7 @@ It needs no cluster. lbctl.gitops reads the files, lbctl.check validates them.
 from __future__ import annotations
 
 import argparse
+import functools
 import json
 import sys
 from collections.abc import Sequence
@@ -21,7 +22,7 @@ from lbctl.documents import UNREADABLE, Document, FileProblem, unreadable
 from lbctl.documents.placeholders import UNRESOLVED
 from lbctl.documents.trees import at, reference
 from lbctl.gitops.releases import Tool, find
-from lbctl.gitops.repository import LEFT_OUT, UNREAD, read
+from lbctl.gitops.repository import LEFT_OUT, UNREAD, content, read, texts
 from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError
 from lbctl.output import not_checked
 from lbctl.output.formats import format_line
@@ -52,9 +53,10 @@ def run(options: argparse.Namespace) -> int:
     files = [*options.filename, *options.files]
     if not files:
         raise CommandError("name a file, a directory, or - for standard input")
-    documents, unread = read(files)
+    load = functools.cache(content)  # A pipe can be read only once.
+    documents, unread = read(files, load=load)
     releases = find(documents)
-    problems = [*unread, *check(documents, options.namespace, releases)]
+    problems = [*unread, *check(documents, options.namespace, releases, texts(files, load))]
     objects = _count_objects(documents)
     errors = sum(located.problem.severity is Severity.ERROR for located in problems)
     has_other_checked = any(_counts_as_checked(document) for document in documents)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -51,7 +51,9 @@ class File:
     left_out: str = ""
     """If set, the file is a kustomization, and this is a part of it that is not evaluated."""
     altered: bool = False
-    """Whether one of its kustomizations has patches or other changes that are not evaluated."""
+    """Whether one of its kustomizations has a field that is not evaluated, and that may change any object."""
+    targets: tuple[patches.Target, ...] = ()
+    """What the patches of its kustomizations may change."""
 
 
 def files(path: Path, *, recursive: bool) -> list[File]:
@@ -122,14 +124,17 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
     visited.add(visit)
     if len(parent.via) > MAX_DEPTH:
         raise OSError(errno.ELOOP, f"kustomizations are nested too deeply: more than {MAX_DEPTH} levels", str(path))
+    layers = _layers(folder)
+    targets = [target for source, layer in layers for target in patches.targets(layer, source)]
     # kustomize applies the outer kustomization last, so its namespace wins and its patches come after these.
     file = replace(
         parent,
         path=path,
         namespace=parent.namespace or at(kustomization, "namespace", ""),
-        patched=(*_patches(folder), *parent.patched),
+        patched=(*_patches(layers), *parent.patched),
         via=(*parent.via, real(path)),
-        altered=parent.altered or "commonAnnotations" in kustomization or not kustomization.keys() <= SUPPORTED,
+        altered=parent.altered or any(_alters_all(layer, is_component=source != folder) for source, layer in layers),
+        targets=(*targets, *parent.targets),
     )
     included.update(_mentioned_files(kustomization, folder))
     if kustomization.keys() & GENERATORS:
@@ -161,13 +166,27 @@ def _mentioned_files(kustomization: Mapping[str, Any], folder: Path) -> Iterator
             yield real(folder / name)
 
 
-def _patches(folder: Path) -> Iterator[patches.Patch]:
-    """Yield the patches of a kustomization's components, then its own."""
+def _layers(folder: Path) -> list[tuple[Path, Mapping[str, Any]]]:
+    """Return the folder and content of a kustomization's components, then its own. All of them change its resources."""
     _, own = _kustomization(folder)
     components = [folder / str(name) for name in at(own, "components", list[Any]())]
+    layers = []
     for source in (*components, folder):
         _, kustomization = _kustomization(source)
+        layers.append((source, kustomization))
+    return layers
+
+
+def _patches(layers: Iterable[tuple[Path, Mapping[str, Any]]]) -> Iterator[patches.Patch]:
+    for source, kustomization in layers:
         yield from patches.of_kustomization(kustomization, source)
+
+
+def _alters_all(kustomization: Mapping[str, Any], *, is_component: bool) -> bool:
+    """Return whether a kustomization may change any object. So may a component that is remote, or has components."""
+    if is_component and (not kustomization or "components" in kustomization):
+        return True
+    return "commonAnnotations" in kustomization or not kustomization.keys() <= SUPPORTED | patches.FIELDS
 
 
 def _kustomization(folder: Path) -> tuple[Path | None, Mapping[str, Any]]:

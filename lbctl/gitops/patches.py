@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
 
+from config.model import ObjectRef
 from lbctl.documents.trees import at, merge, nest, objects_at, reference
 from lbctl.gitops.files import load
 
 RELEASE_KINDS: Final = ("HelmRelease", "Application")
 PATCHED_KINDS: Final = (*RELEASE_KINDS, "Kustomization")
+FIELDS: Final = frozenset({"patches", "patchesJson6902", "patchesStrategicMerge"})
+_PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,16 +28,48 @@ class Patch:
     change: Any
 
 
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The objects that a change may touch. An empty field matches all."""
+
+    kind: str = ""
+    name: str = ""
+
+    def may_be(self, ref: ObjectRef) -> bool:
+        """Return whether an object may be among them. Kustomize takes regular expressions, which count as a match."""
+        pairs = ((self.kind, ref.kind), (self.name, ref.name))
+        return all(pattern == actual for pattern, actual in pairs if _PLAIN_NAME.fullmatch(pattern))
+
+
+def targets(kustomization: Mapping[str, Any], folder: Path) -> Iterator[Target]:
+    """Yield what the patches of a kustomization may touch. One that has no target and cannot be read may touch anything."""
+    for entry in _entries(kustomization):
+        if "target" in entry:
+            yield Target(at(entry, "target.kind", ""), at(entry, "target.name", ""))
+            continue
+        for patch in _load(entry, folder) or [None]:
+            ref = reference(patch)
+            yield Target(ref.kind, ref.name)
+
+
 def of_kustomization(kustomization: Mapping[str, Any], folder: Path) -> Iterator[Patch]:
     """Yield the patches of a kustomization. JSON patch operations on list elements are skipped."""
+    for entry in _entries(kustomization):
+        for patch in _load(entry, folder):
+            yield from _of_entry(entry, patch)
+
+
+def _entries(kustomization: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     entries = [*objects_at(kustomization, "patches"), *objects_at(kustomization, "patchesJson6902")]
     for text_or_path in at(kustomization, "patchesStrategicMerge", list[Any]()):
         is_inline = "\n" in str(text_or_path)
         entries.append({"patch" if is_inline else "path": text_or_path})
-    for entry in entries:
-        source = at(entry, "patch", "") or folder / at(entry, "path", "")
-        for patch in load(source) or ():
-            yield from _of_entry(entry, patch)
+    return entries
+
+
+def _load(entry: Mapping[str, Any], folder: Path) -> list[Any]:
+    source = at(entry, "patch", "") or folder / at(entry, "path", "")
+    return load(source) or []
 
 
 def _of_entry(entry: Mapping[str, Any], patch: Any) -> Iterator[Patch]:

@@ -78,7 +78,9 @@ def read(
         reports_errors = related or not (file.unit or "{{" in text)
         for parsed in parse_documents(_name(file.path), data):
             if isinstance(parsed, Document):
-                document = _deployed(replace(parsed, unit=file.unit, named=file.named), file.namespace, file.patched)
+                altered = file.altered or _is_among(parsed, file.targets)
+                placed = replace(parsed, unit=file.unit, named=file.named, altered=altered)
+                document = _deployed(placed, file.namespace, file.patched)
                 documents.append(document)
                 if has_objects and recursive:
                     documents += _embedded(document)
@@ -88,31 +90,37 @@ def read(
     # Flux Kustomizations come first, because one can patch the namespace of those that it syncs.
     documents = list(_synced(documents, ("Kustomization",)))
     documents = list(_synced(documents, (*STRUCTS, *patches.RELEASE_KINDS)))
-    return list(_mark_altered(documents, files)), list(dict.fromkeys(problems))
+    return list(_mark_altered(documents)), list(dict.fromkeys(problems))
 
 
-def _mark_altered(documents: Sequence[Document], files: Sequence[folders.File]) -> Iterator[Document]:
-    """Mark the documents of each unit that Kustomize, Flux or Argo CD changes in a way that is not evaluated."""
-    units = {file.unit for file in files if file.altered}
-    patched_folders = set()
+def _mark_altered(documents: Sequence[Document]) -> Iterator[Document]:
+    """Mark the documents that Flux or Argo CD may change in a way that is not evaluated."""
+    by_folder: dict[Path, list[patches.Target]] = {}
     for document in documents:
         for path in _paths(document.value):
-            folder = in_repository(document.file, path)
-            if folder and _alters(document.value):
-                patched_folders.add(folder)
+            if folder := in_repository(document.file, path):
+                by_folder.setdefault(folder, []).extend(_targets(document.value, folder))
     for document in documents:
-        altered = document.unit in units
-        if patched_folders and not altered:
+        altered = document.altered
+        if by_folder and not altered:
             where = real(document.unit or document.file)
-            altered = not patched_folders.isdisjoint((where, *where.parents))
+            targets = [target for folder in (where, *where.parents) for target in by_folder.get(folder, ())]
+            altered = _is_among(document, targets)
         yield replace(document, altered=altered)
 
 
-def _alters(sync: Any) -> bool:
-    """Return whether a Flux Kustomization or an Argo CD Application changes the objects that it syncs."""
+def _targets(sync: Any, folder: Path) -> list[patches.Target]:
+    """Return what a Flux Kustomization or an Argo CD Application may change among the objects that it syncs."""
     spec = at(sync, "spec", dict[str, Any]())
-    by_flux = any(spec.get(name) for name in ("patches", "components", "commonMetadata"))
-    return by_flux or any(source.get("kustomize") for source in sources(sync))
+    by_argo = any(source.get("kustomize") for source in sources(sync))
+    if by_argo or spec.get("components") or at(spec, "commonMetadata.annotations", dict[str, Any]()):
+        return [patches.Target()]
+    return list(patches.targets(spec, folder))
+
+
+def _is_among(document: Document, targets: Sequence[patches.Target]) -> bool:
+    ref = reference(document.value)
+    return any(target.may_be(ref) for target in targets)
 
 
 def texts(names: Sequence[str], load: Callable[[Path], bytes]) -> Iterator[tuple[str, str]]:

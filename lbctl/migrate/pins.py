@@ -55,6 +55,16 @@ def in_file(file: str, text: str, documents: Sequence[Document], conversion: Con
         yield from _of_cilium_gateway(document)
 
 
+def outside_services(text: str, documents: Sequence[Document]) -> Iterator[tuple[int, str]]:
+    """Yield the line and value of each request for IPs in a file that is no part of a Service, as in Helm values."""
+    for line, key, value in _settings(text):
+        if key not in _STILL_READ or value in {"", "null"}:
+            continue
+        kinds = [reference(document.value).kind for document in documents if line in document.lines]
+        if "Service" not in kinds:
+            yield line, value
+
+
 def _values_by_line(documents: Sequence[Document]) -> dict[int, list[Any]]:
     """Return the values of the documents that span each line."""
     by_line: dict[int, list[Any]] = {}

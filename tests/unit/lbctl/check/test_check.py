@@ -16,6 +16,7 @@ from lbctl.__main__ import main
 from lbctl.check.validate import check
 from lbctl.commands.generate import ROOT
 from lbctl.documents import Document
+from lbctl.gitops.repository import LEFT_OUT
 from lbctl.options import EXIT_ERROR, EXIT_PROBLEM
 from tests.support.builders import a_pool_document, an_l2_document
 from tests.support.config.objects import ROWS, Row, document
@@ -149,7 +150,11 @@ def test_validation_matches_the_daemons(row: Row) -> None:
     def summarize(problems: Iterable[Problem]) -> set[tuple[str, str]]:
         return {(one.path, one.message) for one in problems if one.code != "not-in-force"}
 
-    found = [one.problem for one in check([Document("file", document(row))]) if one.problem.code not in {DANGLING, UNANNOUNCED}]
+    found = [
+        one.problem
+        for one in check([Document("file", document(row))])
+        if one.problem.code not in {DANGLING, UNANNOUNCED, LEFT_OUT}
+    ]
     assert summarize(found) == summarize(compile_config([document(row)], {}, {}).problems)
     assert any(one.severity is Severity.ERROR for one in found) == (
         row.refused != "" and "unresolved" not in {one.code for one in found}

@@ -16,7 +16,7 @@ INSIDE = {PIN: "192.0.2.10"}
 OUTSIDE = {PIN: "198.51.100.1"}
 LAN = [a_pool("lan"), an_advertisement()]
 OTHER_LAN = [a_pool("lan", "198.51.100.0/28"), an_advertisement()]
-PATCHES = [{"target": {"name": "any"}, "patch": "[]"}]
+PATCHES = [{"target": {"labelSelector": "app"}, "patch": "[]"}]
 
 
 def an_object(kind, api_version, annotations, name="web", labels=None, **spec):
@@ -41,13 +41,12 @@ def check(tmp_path, capsys):
     """Return a function that checks a repository, and returns its warnings of requests and annotations as `code: message`."""
     (tmp_path / ".git").mkdir()
 
-    def run(files, status=0):
+    def run(files, status=0, codes=("unservable", "requested-twice", "misplaced-annotation")):
         for name, documents in files.items():
             (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / name).write_text(yaml.safe_dump_all(documents))
         assert main(["check", "-o", "json", str(tmp_path)]) == status
         problems = json.loads(capsys.readouterr().out)
-        codes = {"unservable", "requested-twice", "misplaced-annotation"}
         return [f"{problem['code']}: {problem['message']}" for problem in problems if problem["code"] in codes]
 
     return run
@@ -122,7 +121,7 @@ def test_each_cluster_may_have_its_own_pools_and_use_the_same_ips(check):
     ("overlay", "sync", "warnings"),
     [({}, {}, 1), ({"patches": PATCHES}, {}, 0), ({"commonAnnotations": INSIDE}, {}, 0), ({}, {"patches": PATCHES}, 0)],
 )
-def test_what_an_overlay_may_change_is_skipped(check, patched, other, overlay, sync, warnings):
+def test_what_an_overlay_may_change_is_not_checked(check, patched, other, overlay, sync, warnings):
     files = {
         "base/all.yaml": patched,
         "base/kustomization.yaml": [{"resources": ["all.yaml"]}],
@@ -131,3 +130,70 @@ def test_what_an_overlay_may_change_is_skipped(check, patched, other, overlay, s
         "flux/sync.yaml": [flux(**sync)],
     }
     assert len(check(files)) == warnings
+    assert sum("its request" in said for said in check(files, codes=["left-out"])) == 1 - warnings
+
+
+@pytest.mark.parametrize(
+    ("entry", "is_checked"),
+    [
+        ({"patch": json.dumps(service({}, "proxy"))}, True),
+        ({"target": {"kind": "Deployment"}, "path": "missing.yaml"}, True),
+        ({"patch": json.dumps(service({}))}, False),
+        ({"target": {"kind": "IPAddressPool"}, "patch": "[]"}, False),
+        ({"target": {"name": "w.*"}, "patch": "[]"}, False),
+        ({"path": "missing.yaml"}, False),
+    ],
+)
+@pytest.mark.parametrize("place", ["a/kustomization.yaml", "component/kustomization.yaml", "flux/sync.yaml"])
+def test_a_patch_leaves_out_only_what_it_may_change(check, place, entry, is_checked):
+    files = {
+        "a/all.yaml": [*LAN, service(OUTSIDE), service({}, "proxy")],
+        "a/kustomization.yaml": [{"resources": ["all.yaml"], "components": ["../component"]}],
+        "component/kustomization.yaml": [{"kind": "Component"}],
+        "flux/sync.yaml": [flux()],
+    }
+    (patching,) = files[place]
+    patching.get("spec", patching)["patches"] = [entry]
+    assert len(check(files)) == is_checked
+    assert any("its request" in said for said in check(files, codes=["left-out"])) != is_checked
+
+
+def test_a_patch_in_a_sibling_folder_changes_nothing(check):
+    files = {
+        "a/kustomization.yaml": [{"resources": ["all.yaml", "proxy"]}],
+        "a/all.yaml": [*LAN, service(OUTSIDE)],
+        "a/proxy/kustomization.yaml": [{"patches": PATCHES, "namePrefix": "edge-"}],
+    }
+    assert len(check(files)) == 1
+
+
+def test_a_variable_in_a_foreign_annotation_changes_nothing(check):
+    assert len(check({"all.yaml": [*LAN, service(OUTSIDE | {"example.org/host": "www.${DOMAIN}"})]})) == 1
+
+
+@pytest.mark.parametrize(
+    ("documents", "reason"),
+    [
+        ([service(INSIDE)], "these files have no pool"),
+        ([*LAN, service({POOL: "${POOL}"})], "has a placeholder"),
+        ([*LAN, service(INSIDE, port="${PORT}")], "no valid Service"),
+        ([a_pool("shop", serviceAllocation={"namespaces": ["shop"]}), service({POOL: "shop"})], "only some namespaces"),
+        ([*LAN, {"kind": "Values", "apiVersion": "a/v1", "annotations": INSIDE}], "renders no charts"),
+    ],
+)
+def test_a_request_that_cannot_be_judged_is_not_checked(check, documents, reason):
+    (said,) = check({"all.yaml": documents}, codes=["left-out"])
+    assert reason in said
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"traefik/values.yaml": [{"service": {"annotations": OUTSIDE}}]},
+        {"traefik/values.yaml": [{"service": {"loadBalancerIP": "198.51.100.1"}}]},
+        {"a/kustomization.yaml": [{"patches": [{"path": "pin.yaml"}]}], "a/pin.yaml": [service(OUTSIDE)]},
+    ],
+)
+def test_an_ip_in_the_values_of_another_chart_or_in_a_patch_needs_a_pool(check, files):
+    (warning,) = check({"all.yaml": LAN} | files)
+    assert "198.51.100.1 is requested here" in warning
