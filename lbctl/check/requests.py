@@ -95,7 +95,7 @@ def _of_pin(value: str, pools: _Pools) -> Finding:
     except ValueError:
         addresses = []
     for address in addresses:
-        in_a_pool = any(config.pool_of([address]) for config in pools.configs)
+        in_a_pool = any(config.pool_of((address,)) for config in pools.configs)
         if not in_a_pool and not pools.doubt:
             message = f"{address} is requested here, but is in none of the pools in these files"
             return Finding("", "unservable", message, _REMEDIES[Reason.NOT_IN_A_POOL], severity=Severity.WARNING)
