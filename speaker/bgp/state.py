@@ -73,6 +73,8 @@ class NeighborState(msgspec.Struct):
     """When to send each rejected prefix again."""
     draining_until: dict[Prefix, float] = msgspec.field(default_factory=dict)
     """Until when each removed route is tagged GRACEFUL_SHUTDOWN instead of withdrawn, earliest first."""
+    opening: bool = False
+    """Whether the router's last OPEN has not led to an established session."""
 
     @property
     def keeps_routes(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator
 from ipaddress import IPv4Address, ip_address
 from pathlib import Path
@@ -10,15 +11,18 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from config.model import PeerName
 from lab.routers.model import Kind, Router
 from lab.routers.model import Neighbor as Speaker
 from lab.routers.process import started
 from lab.waiting import wait_for
+from speaker.bgp.exabgp.reasons import SILENCES
 from speaker.bgp.model import Neighbor
-from speaker.bgp.sessions.health import likely_cause
+from speaker.bgp.sessions.health import PEER_REQUIRES_GTSM, ConnectResult, SessionLost, cause_of_loss, likely_cause
 from speaker.bgp.sessions.probe import probe
 from tests.interop.bgp import running
 from tests.interop.peers import FRR_NS, US, wired
+from tests.support.marks import long
 from tests.support.networks.hosts import ip, sysctl
 
 pytestmark = [pytest.mark.needs("root", "vtysh")]
@@ -106,3 +110,20 @@ async def test_each_misconfiguration_gets_its_own_diagnosis(tmp_path: Path) -> N
             for (name, neighbor), answer in zip(neighbors.items(), answers, strict=True)
         }
         assert {name: text for name, text in found.items() if MISTAKES[name][1] not in text} == {}
+
+
+@pytest.mark.usefixtures("router")
+@pytest.mark.parametrize("hold_time_s", [3, pytest.param(90, marks=long)])
+async def test_gtsm_is_still_named_once_this_node_has_given_the_connection_up(tmp_path: Path, hold_time_s) -> None:
+    neighbor = ours(25, hold_time_s=hold_time_s)
+    async with running(tmp_path / "run") as us:
+        us.want([neighbor], {})
+        state = us.supervisor.sessions.states[neighbor.key]
+        await us.until(lambda: state.up or state.down_reason in SILENCES, "the end of an attempt")
+        if state.up:  # Our OPEN has arrived before FRR demanded the TTL.
+            up_at = time.monotonic()
+            await us.until(lambda: state.lost_reason, "the end of the session")
+            loss = SessionLost(PeerName("router"), time.monotonic() - up_at, state.lost_reason)
+            assert cause_of_loss(neighbor, loss, state.hold_time_s) == PEER_REQUIRES_GTSM
+        else:
+            assert likely_cause(neighbor, ConnectResult.ACCEPTED, state) == PEER_REQUIRES_GTSM

@@ -17,6 +17,9 @@ OPEN_TIMEOUTS: Final = frozenset({"notification sent (5,1)", "notification sent 
 """The router was silent for too long while the session opened."""
 OWN_ASN_REJECTED: Final = "notification received (2,2)"
 PREFIX_LIMIT: Final = "notification received (6,1)"
+CEASE_RECEIVED: Final = "notification received (6,"
+"""The prefix of the reasons with which a router ends a session on purpose."""
+OWN_HOLD_TIMER: Final = "notification sent (4,0)"
 
 # The reasons that dialing.py adds.
 UNANSWERED: Final = "the router no longer answers on this connection"
@@ -26,6 +29,10 @@ HELD_BY_OTHER: Final = (
     "end that session, or set another sourceAddress"
 )
 
+SILENCES: Final = frozenset({OWN_HOLD_TIMER, UNANSWERED})
+"""This node gave a connection up because the router had fallen silent. That is a symptom, and no cause."""
+
+_OWN_DECISIONS: Final = ("stop, message", "graceful restarted negotiated", "notification sent (6,")
 _NOTIFICATION_REASON: Final = re.compile(r"notification (sent|received) \((\d+),(\d+)\)")
 _OTHER_REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
@@ -50,5 +57,10 @@ def describe_down_reason(reason: str) -> str:
 
 
 def is_rejection(reason: str) -> bool:
-    """Return whether either side ended the session with a NOTIFICATION, other than for a missing OPEN."""
-    return _NOTIFICATION_REASON.fullmatch(reason) is not None and reason not in OPEN_TIMEOUTS
+    """Return whether either side ended the session with a NOTIFICATION, other than for the router's silence."""
+    return _NOTIFICATION_REASON.fullmatch(reason) is not None and reason not in OPEN_TIMEOUTS | SILENCES
+
+
+def is_own_decision(reason: str) -> bool:
+    """Return whether this node ended a session on purpose, as for a changed BGPPeer. A replaced session has no reason."""
+    return not reason or reason.startswith(_OWN_DECISIONS)

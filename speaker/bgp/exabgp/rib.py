@@ -297,6 +297,7 @@ class ExaBgpSessions:
                     return self._issue_commands()
             case PeerOpen():
                 state.peer = message
+                state.opening = not state.up
             case PeerNotification():
                 state.notification = message
             case api.MessageCounters():
@@ -319,6 +320,7 @@ class ExaBgpSessions:
         state.up = True
         state.down_reason = ""
         state.established += 1
+        state.opening = False
         state.uncertain |= state.sent.keys()  # ExaBGP may replay the routes of the last session.
         state.sent.clear()
         state.tries.clear()

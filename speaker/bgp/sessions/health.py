@@ -12,6 +12,7 @@ The diagnosis at 38 s is the first after REPORT_AFTER_S, so it gives the first r
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
@@ -19,6 +20,7 @@ from typing import Final
 import msgspec
 
 from config.model import PeerName
+from config.rules import GTSM
 from speaker.bgp.exabgp import reasons
 from speaker.bgp.model import Neighbor
 from speaker.bgp.state import NeighborState
@@ -31,6 +33,10 @@ FIRST_DIAGNOSIS_S: Final = 8.0
 """Delay of the first diagnosis, so that the probe does not disturb a session that is about to come up."""
 DIAGNOSIS_INTERVAL_S: Final = 15.0
 """Interval of later diagnoses, so that fixing one cause reveals the next."""
+UNANSWERED_AFTER_S: Final = 8.5
+"""The silence after which exabgp/liveness.py gives a connection up, if the router accepts new ones."""
+_SILENCE_SLACK_S: Final = 2.0
+"""How much later than its timer says ExaBGP may give a silent connection up."""
 
 
 class SessionSnapshot(msgspec.Struct, frozen=True):
@@ -146,6 +152,10 @@ class SessionHealth:
 PEER_LACKS_GTSM: Final = (
     "the router's packets do not arrive with TTL 255: GTSM is not enabled on it, or it is not directly connected"
 )
+PEER_REQUIRES_GTSM: Final = (
+    "the router sends OPEN but ignores this node's packets: "
+    f"probably it requires GTSM (ttl-security), and the BGPPeer lacks the annotation {GTSM} for a TTL of 255"
+)
 
 
 class ConnectResult(StrEnum):
@@ -167,8 +177,24 @@ class ConnectResult(StrEnum):
     NO_TCP_MD5 = "no TCP MD5"
 
 
-def likely_cause(neighbor: Neighbor, result: ConnectResult, state: NeighborState) -> str:
-    """Return the most likely cause of a session not coming up, given a TCP probe and the session's history."""
+def cause_of_loss(neighbor: Neighbor, loss: SessionLost, hold_time_s: int | None) -> str:
+    """Return why an established session has ended.
+
+    FRR applies GTSM only just after it has accepted a connection. If our OPEN arrives before that, the session
+    comes up on our side, and the router is silent from its first moment.
+    """
+    noticed_after_s = min(hold_time_s or math.inf, UNANSWERED_AFTER_S)
+    was_always_silent = loss.reason in reasons.SILENCES and loss.lasted_s < noticed_after_s + _SILENCE_SLACK_S
+    if was_always_silent and neighbor.incoming_ttl is None:
+        return PEER_REQUIRES_GTSM
+    return reasons.describe_down_reason(loss.reason)
+
+
+def likely_cause(neighbor: Neighbor, result: ConnectResult, state: NeighborState, last_loss: str = "") -> str:
+    """Return the most likely cause of a session not coming up, given a TCP probe and the session's history.
+
+    `last_loss` is what cause_of_loss() said when the session last ended.
+    """
     # The probe adds nothing if ExaBGP has failed, or another program on this node has the session.
     cause_is_local = state.down_reason.startswith((reasons.NO_EXABGP, reasons.HELD_BY_OTHER))
     if cause_is_local:
@@ -194,10 +220,10 @@ def likely_cause(neighbor: Neighbor, result: ConnectResult, state: NeighborState
             password = "the password (MD5) does not match" if neighbor.password else "the router requires a password (MD5)"
             return f"{port} does not respond: {password}, or a firewall drops the packets, or the router is off"
         case ConnectResult.ACCEPTED | ConnectResult.IN_USE:
-            return _cause_after_connect(neighbor, state)
+            return _cause_after_connect(neighbor, state, last_loss)
 
 
-def _cause_after_connect(neighbor: Neighbor, state: NeighborState) -> str:
+def _cause_after_connect(neighbor: Neighbor, state: NeighborState, last_loss: str) -> str:
     """Return the likely reason why a BGP session stays down although its TCP connection works."""
     peer_open = state.peer
     reason = state.down_reason
@@ -214,6 +240,9 @@ def _cause_after_connect(neighbor: Neighbor, state: NeighborState) -> str:
     # overwrite `down_reason`, but `lost_reason` still has it.
     if state.lost_reason == reasons.PREFIX_LIMIT:
         return reasons.describe_down_reason(state.lost_reason)
+    nothing_new_since_loss = reason in reasons.SILENCES and state.established > 0 and not state.opening
+    if nothing_new_since_loss:
+        return last_loss or reasons.describe_down_reason(reason)
     return _cause_without_rejection(neighbor, state)
 
 
@@ -229,10 +258,14 @@ def _cause_without_rejection(neighbor: Neighbor, state: NeighborState) -> str:
     if we_use_gtsm and not open_received and not closed_by_router:
         return PEER_LACKS_GTSM
     never_established = state.established == 0
-    if not we_use_gtsm and open_received and never_established:
-        return "the router sends OPEN but ignores this node's packets: it requires GTSM (ttl-security)"
+    stalls_after_open = state.opening and state.down_reason in reasons.SILENCES
+    if not we_use_gtsm and open_received and (never_established or stalls_after_open):
+        return PEER_REQUIRES_GTSM
     if not closed_by_router:
         return reasons.NO_OPEN
     own = f" {neighbor.local}" if neighbor.local is not None else ""
     guess = f"probably this node's address{own} is not configured as a neighbor, or is shut down"
-    return f"the router closes every connection: {guess}; a router in another subnet may lack multihop"
+    if state.lost_reason.startswith(reasons.CEASE_RECEIVED):  # A router says why only once, when it ends the session.
+        return f"{reasons.describe_down_reason(state.lost_reason)}; since then it closes every connection: {guess}"
+    others = "a router in another subnet may lack multihop, and one with BFD may wait for it"
+    return f"the router closes every connection: {guess}; {others}"

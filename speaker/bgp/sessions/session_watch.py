@@ -16,6 +16,7 @@ The listener hears less often. It gets a periodic report every 5 minutes, and in
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
@@ -24,7 +25,8 @@ from config.model import PeerName
 from metallb_py.kernel.netlink.tcp import source_towards
 from metallb_py.kernel.timer import wait_until
 from speaker.bgp.announcer import Announcer
-from speaker.bgp.exabgp.reasons import describe_down_reason
+from speaker.bgp.exabgp.reasons import describe_down_reason, is_own_decision
+from speaker.bgp.losses import Losses
 from speaker.bgp.peers.neighbors import NO_ROUTER, Peering
 from speaker.bgp.sessions.health import (
     DIAGNOSIS_INTERVAL_S,
@@ -35,6 +37,7 @@ from speaker.bgp.sessions.health import (
     SessionHealth,
     SessionLost,
     SessionSnapshot,
+    cause_of_loss,
     likely_cause,
 )
 from speaker.bgp.sessions.probe import Connect, SourceTowards, connect_by_tcp, probe
@@ -107,6 +110,8 @@ class SessionWatch:
             del self._announcer.causes[gone]
             del self._announcer.sources[gone]
             self._reported_causes.pop(gone, None)
+        for gone in self._announcer.losses.keys() - sessions.keys():
+            del self._announcer.losses[gone]
         for effect in self._health.update(sessions, now):
             match effect:
                 case Established(peer=peer):
@@ -114,12 +119,28 @@ class SessionWatch:
                     self._announcer.sources.pop(peer, None)
                     self._reported_causes.pop(peer, None)
                     self._listener.session_up(peer)
-                case SessionLost(peer=peer, lasted_s=lasted_s, reason=reason):
-                    cause = BFD_DOWN if self._blocked_by_bfd(peer) else describe_down_reason(reason)
-                    self._listener.session_lost(peer, lasted_s, cause)
+                case SessionLost():
+                    self._report_loss(effect)
                 # Skip a diagnosis while the previous one still runs, unless a periodic report would be lost.
                 case Diagnose() if effect.report_due or effect.peer not in self._diagnosing:
                     group.create_task(self._diagnose(effect), name=f"bgp: why {effect.peer} is down")
+
+    def _report_loss(self, loss: SessionLost) -> None:
+        """Report why a session has ended. /status gives the same cause, until a diagnosis finds a better one."""
+        peering = self._peering(loss.peer)
+        state = None if peering is None else self._announcer.state_of(peering)
+        by_bfd = self._blocked_by_bfd(loss.peer)
+        if by_bfd:
+            cause = BFD_DOWN
+        elif state is None:
+            cause = describe_down_reason(loss.reason)
+        else:
+            cause = cause_of_loss(state.neighbor, loss, state.hold_time_s)
+        if by_bfd or not is_own_decision(loss.reason):
+            self._announcer.losses.setdefault(loss.peer, Losses()).record(cause, time.monotonic())
+        else:  # The BGPPeer has changed, so its earlier losses may say nothing about the new session.
+            self._announcer.losses.pop(loss.peer, None)
+        self._listener.session_lost(loss.peer, loss.lasted_s, cause)
 
     def _snapshots(self) -> Mapping[PeerName, SessionSnapshot]:
         """Return the state of each session. A peer whose router is not discovered has none yet, and counts as down."""
@@ -129,7 +150,7 @@ class SessionWatch:
             if state is None:
                 snapshots[peering.peer] = SessionSnapshot(up=False)
             else:
-                snapshots[peering.peer] = SessionSnapshot(state.up, state.established, state.down_reason)
+                snapshots[peering.peer] = SessionSnapshot(state.up, state.established, state.lost_reason)
         return snapshots
 
     def _peering(self, peer: PeerName) -> Peering | None:
@@ -189,7 +210,8 @@ class SessionWatch:
         state = self._announcer.state_of(peering)
         if state is None or state.up:
             return None
-        return likely_cause(peering.neighbor, result, state)
+        losses = self._announcer.losses.get(peer, Losses())
+        return likely_cause(peering.neighbor, result, state, losses.cause)
 
     def _report_cause(self, request: Diagnose, cause: str) -> None:
         """Report why a BGP session is down, if the periodic report is due or the cause is new since the last one."""

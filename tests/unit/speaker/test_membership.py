@@ -16,9 +16,11 @@ from lab.waiting import until
 from memberlist import effects
 from memberlist.agent import Agent
 from memberlist.config import lan
+from memberlist.effects import Member, State
 from memberlist.keyring import Keyring, metallb_key
 from memberlist.messages import State
 from metallb_py.bootstrap.flags import FlagError
+from speaker.decide.peer_table import PeerEvent
 from speaker.gossip.membership import Membership, agent_config
 from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.speaker_info import encode
@@ -104,6 +106,7 @@ async def test_binds_only_after_cache_sync() -> None:
             "refused": {},
             "other_key": {},
             "members": [],
+            "dead_for_s": {},
         }
         assert one.log.events() == []
         task.cancel()
@@ -434,3 +437,19 @@ async def test_sticky_holders_are_synced_before_announcing() -> None:
                 await late.dirty.wait()
                 late.dirty.clear()
             assert late.sticky_table.holders == b.sticky_table.holders
+
+
+async def test_status_says_for_how_long_a_dead_node_has_been_silent_unless_its_host_answers() -> None:
+    member = Node("a", 1, free_port()).member
+    now = asyncio.get_running_loop().time()
+    for node, events in {
+        "dead": (PeerEvent.DECLARED_DEAD,),
+        "left": (PeerEvent.LEFT,),
+        "crashed": (PeerEvent.WATCH_BEGAN, PeerEvent.PROBE_ANSWERED, PeerEvent.DECLARED_DEAD),
+    }.items():
+        member.peers.put_member(Member(node, ip_address("192.0.2.1"), 7946, b"", State.ALIVE, 0), now - 30)
+        for event in events:
+            member.peers.handle(node, event, now - 20)
+    ages = member.report().dead_for_s
+    assert list(ages) == ["dead"]
+    assert ages["dead"] >= 20

@@ -10,22 +10,27 @@ import pytest
 from msgspec.structs import replace
 
 from config.model import PeerName
+from speaker.bgp.exabgp import liveness, reasons
 from speaker.bgp.exabgp.api import PeerOpen
 from speaker.bgp.exabgp.reasons import describe_down_reason
+from speaker.bgp.losses import Losses
 from speaker.bgp.model import Neighbor
 from speaker.bgp.notifications import CODES, SUBCODES, meaning
 from speaker.bgp.sessions import probe
 from speaker.bgp.sessions.health import (
     DIAGNOSIS_INTERVAL_S,
     FIRST_DIAGNOSIS_S,
+    PEER_REQUIRES_GTSM,
     REPORT_AFTER_S,
     REPORT_INTERVAL_S,
+    UNANSWERED_AFTER_S,
     ConnectResult,
     Diagnose,
     Established,
     SessionHealth,
     SessionLost,
     SessionSnapshot,
+    cause_of_loss,
     likely_cause,
 )
 from speaker.bgp.sessions.probe import md5_key
@@ -129,6 +134,50 @@ def state(reason: str = "", said: PeerOpen | None = None, established: int = 0) 
 )
 def test_the_likeliest_cause(neighbor: Neighbor, answer: ConnectResult, known: NeighborState, words: str) -> None:
     assert words in likely_cause(neighbor, answer, known)
+
+
+@pytest.mark.parametrize("established", [0, 3])
+@pytest.mark.parametrize("silence", sorted(reasons.SILENCES))
+def test_the_nodes_own_timers_do_not_hide_gtsm(silence, established):
+    stalled = replace(state(silence, OPEN, established), opening=True)
+    assert likely_cause(PLAIN, ConnectResult.ACCEPTED, stalled) == PEER_REQUIRES_GTSM
+
+
+def test_a_router_that_fell_silent_in_a_working_session_is_not_suspected_of_gtsm():
+    assert "Hold Timer Expired" in likely_cause(PLAIN, ConnectResult.ACCEPTED, state(reasons.OWN_HOLD_TIMER, OPEN, 1))
+
+
+def test_closed_connections_do_not_hide_why_the_router_ended_the_session():
+    closed = replace(state(reasons.CLOSED, OPEN, 1), lost_reason="notification received (6,2)")
+    assert "Administrative Shutdown" in likely_cause(PLAIN, ConnectResult.ACCEPTED, closed)
+
+
+@pytest.mark.parametrize(
+    ("neighbor", "reason", "lasted_s", "hold_time_s", "suspects_gtsm"),
+    [
+        (PLAIN, reasons.OWN_HOLD_TIMER, 3.8, 3, True),
+        (PLAIN, reasons.UNANSWERED, 9, 90, True),
+        (PLAIN, reasons.UNANSWERED, 9, 0, True),
+        (PLAIN, reasons.OWN_HOLD_TIMER, 9, 3, False),
+        (PLAIN, reasons.UNANSWERED, 60, 90, False),
+        (PLAIN, reasons.CLOSED, 1, 90, False),
+        (GTSM, reasons.OWN_HOLD_TIMER, 3.8, 3, False),
+    ],
+)
+def test_a_session_that_was_silent_from_its_start_points_to_gtsm(neighbor, reason, lasted_s, hold_time_s, suspects_gtsm):
+    cause = cause_of_loss(neighbor, SessionLost(PeerName("router"), lasted_s, reason), hold_time_s)
+    assert (cause == PEER_REQUIRES_GTSM) == suspects_gtsm
+
+
+def test_the_diagnosis_knows_when_a_silent_connection_is_given_up():
+    assert UNANSWERED_AFTER_S == liveness.SUSPECT_AFTER_S + liveness.VERDICT_AFTER_S
+
+
+def test_only_the_losses_of_the_last_ten_minutes_are_recent():
+    losses = Losses()
+    for now in (0, 100, 500):
+        losses.record("reset", now)
+    assert [losses.recent(now) for now in (500, 650, 1200)] == [3, 2, 0]
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ import pytest
 from config.model import InterfaceName, Peer, PeerName
 from lab.waiting import until
 from speaker.bgp.exabgp.api import Ack, Negotiated, StateChange
-from speaker.bgp.model import Family
+from speaker.bgp.model import Family, PeerOpen
 from speaker.bgp.sessions import health
 from speaker.bgp.sessions.session_watch import MAX_CONCURRENT_PROBES, SessionWatch
 from tests.unit.speaker.bgp.builders import SITE, web
@@ -84,6 +84,55 @@ async def test_session_up_and_down_are_reported(tmp_path: Path) -> None:
         "up",
         "lost: the router sent NOTIFICATION Cease, Administrative Reset (6/4): the session was reset by an administrator",
     ]
+
+
+@pytest.mark.parametrize(("reason", "counted"), [("notification received (6,4)", 3), ("stop, message [removed]", 0)])
+async def test_status_counts_the_losses_that_this_node_did_not_decide(tmp_path: Path, reason, counted) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE_PEER)
+    stage.announcer.flush(all_decided=True)
+    key = stage.announcer.peering_set.peerings[0].neighbor.key
+    sessions = stage.supervisor.sessions
+    sessions.handle(StateChange(key, up=True), 0.0)
+    async with watching(stage, 3600) as recorder:
+        await until(lambda: recorder.heard, "it is up")
+        for _ in range(3):  # Each time, the session is back before the watch looks.
+            sessions.handle(StateChange(key, up=False, reason=reason), 0.0)
+            sessions.handle(StateChange(key, up=True), 0.0)
+            stage.announcer.changed.set()
+            await until(lambda: not stage.announcer.changed.is_set(), "it has looked")
+    report = stage.announcer.report().peers["one"]
+    assert (report.up, report.recent_losses) == (True, counted)
+    assert ("Administrative Reset" in report.last_loss) == bool(counted)
+
+
+async def test_status_and_event_give_the_same_cause_while_new_attempts_fail(tmp_path: Path) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE_PEER)
+    stage.announcer.flush(all_decided=True)
+    key = stage.announcer.peering_set.peerings[0].neighbor.key
+    sessions = stage.supervisor.sessions
+    sessions.handle(StateChange(key, up=True), 0.0)
+    async with watching(stage, 3600) as recorder:
+        await until(lambda: recorder.heard, "it is up")
+        sessions.handle(StateChange(key, up=False, reason="notification received (6,2)"), 0.0)
+        sessions.handle(StateChange(key, up=False, reason="closing connection"), 0.0)
+        stage.announcer.changed.set()
+        await until(lambda: len(recorder.heard) == 2, "it is lost")
+    cause = stage.announcer.report().peers["one"].cause
+    assert "Administrative Shutdown" in cause
+    assert recorder.heard[1] == (ONE, f"lost: {cause}")
+
+
+@pytest.mark.parametrize(("restart_time_s", "offers"), [(120, True), (0, True), (None, False)])
+async def test_status_says_whether_the_router_offers_graceful_restart(tmp_path: Path, restart_time_s, offers) -> None:
+    stage = Stage(tmp_path)
+    stage.look(ONE_PEER)
+    stage.announcer.flush(all_decided=True)
+    key = stage.announcer.peering_set.peerings[0].neighbor.key
+    stage.supervisor.sessions.handle(PeerOpen(key, 65001, "192.0.2.1", 90, restart_time_s), 0.0)
+    stage.supervisor.sessions.handle(StateChange(key, up=True), 0.0)
+    assert stage.announcer.report().peers["one"].offers_graceful_restart is offers
 
 
 async def test_a_change_has_converged_when_its_last_command_is_acknowledged(tmp_path: Path) -> None:
