@@ -16,7 +16,7 @@ from lab.waiting import until
 from memberlist import effects
 from memberlist.agent import Agent
 from memberlist.config import lan
-from memberlist.effects import Member, State
+from memberlist.effects import Member
 from memberlist.keyring import Keyring, metallb_key
 from memberlist.messages import State
 from metallb_py.bootstrap.flags import FlagError
