@@ -20,6 +20,8 @@ OBJECTS: Final = "OBJECTS"
 """In OVERWRITE, it stands for the fields that were edited in the release's objects."""
 WORKLOADS: Final = frozenset({"DaemonSet", "Deployment"})
 CONFLICT: Final = re.compile(r"(?s)Apply failed with \d+ conflicts?: (.*?)\nPlease review")
+CA_BUNDLE_CONFLICT: Final = re.compile(r'conflicts? with "MetalLB"[^\n]*?:(\s+(- )?\S+\.clientConfig\.caBundle)+')
+"""The controller has injected its CA, which the value tls.webhookCA replaces. That is no edit."""
 DENIAL: Final = re.compile(r" denied (the )?request")
 """What the API server says of an admission policy or webhook."""
 
@@ -39,8 +41,10 @@ def check(cluster: Cluster, release: Release, rehearsal: Rehearsal, overwrite: S
         return False
     result = _apply(cluster, manifest)
     conflicts = CONFLICT.findall(result.stderr)
-    if conflicts:
+    edits = [conflict for conflict in conflicts if not CA_BUNDLE_CONFLICT.fullmatch(conflict)]
+    if edits:
         _require_overwrite(_refused(manifest, result.stdout), conflicts, overwrite)
+    if conflicts:
         result = _apply(cluster, manifest, "--force-conflicts")
     if result.returncode:
         raise _rejection(shell.complaint(result), file)

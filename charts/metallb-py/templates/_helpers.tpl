@@ -49,3 +49,13 @@ helm.sh/chart: {{ include "metallb-py.labelValue" (printf "%s-%s" .Chart.Name .C
 {{- define "metallb-py.labelsWith" -}}
 {{ include "metallb-py.stringMap" (prepend (rest .) (include "metallb-py.labels" (first .) | fromYaml)) }}
 {{- end }}
+
+{{/*
+The caBundle for tls.webhookCA. It also has the CA that a controller has made, if there is one. During the change, that controller
+still runs. It leaves a bundle alone that contains its CA, and would replace any other for good.
+*/}}
+{{- define "metallb-py.caBundle" -}}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace "metallb-webhook-cert" }}
+{{- $generated := dig "data" "ca.crt" "" $secret | b64dec }}
+{{- list .Values.tls.webhookCA $generated | compact | join "\n" | b64enc }}
+{{- end }}
