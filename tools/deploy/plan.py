@@ -83,6 +83,7 @@ def make(options: Options) -> Plan:
     Raises:
         DeployError: a check failed.
     """
+    values.require_small(options.values)
     shell.WORK.mkdir(parents=True, exist_ok=True)
     provide_clients()
     cluster = connect(options.context)
@@ -113,6 +114,7 @@ def _check(cluster: Cluster, options: Options) -> Plan:
         may_install = options.names_values or is_rebuilt
         values.require_same_cluster(users_values, release, identity, store.clusters(), may_install=may_install)
     merged = _merge(cluster, release, users_values, record, options.overwrite)
+    values.require_no_missed_strict_network(values.flattened(merged.values), users_values)
     if options.strict_network:
         values.require_strict_network(values.flattened(merged.values), users_values)
     rehearsal = _rehearse(cluster, release, users_values, merged, destination, wanted)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import difflib
 import hashlib
 import json
 import os
@@ -26,6 +27,8 @@ DEFAULT_FILE: Final = Path("values.yaml")
 EXAMPLE: Final = Path("values.example.yaml")
 SET_BY_DEPLOY: Final = ("image.repository", "image.tag", "controller.imageNodes")
 CLUSTER_LINE: Final = "# make deploy created this file for the cluster "
+SIZE_MAX_MIB: Final = 1
+"""Helm keeps the whole release in a Secret of that size, though compressed."""
 STRICT_NETWORK: Final = "strictNetwork.enabled"
 STRICT_SECTION: Final = """
 strictNetwork:
@@ -44,6 +47,19 @@ class Values:
     file: Path
     text: str
     origin: str = ""
+
+
+def require_small(file: Path) -> None:
+    """Raise DeployError for a file that is too large to hold values, and would take minutes to parse."""
+    try:
+        size = file.stat().st_size
+    except OSError:
+        return  # read() knows what to advise.
+    if size > SIZE_MAX_MIB * 2**20:
+        raise DeployError(
+            f"{file} has {size:,} bytes, but a values file may have at most {SIZE_MAX_MIB} MiB",
+            f"Check that it is the right file, which looks like {EXAMPLE}. VALUES=FILE names another.",
+        )
 
 
 def read(file: Path, release: Release, identity: str) -> Values:
@@ -78,6 +94,36 @@ def require_strict_network(release_settings: Settings, values: Values) -> None:
     else:
         remedy = f"The variable only starts a new file. Write `strictNetwork: {{enabled: true}}` into {values.file}."
     raise DeployError(f"STRICT_NETWORK=1 is set, but the value {STRICT_NETWORK} would be off", remedy)
+
+
+def require_no_missed_strict_network(release_settings: Settings, values: Values) -> None:
+    """Raise DeployError if the setting for a strict network would be off, although the file may mean to turn it on.
+
+    Other keys that the chart ignores only get a warning, but without this one a provider may disconnect a node.
+    """
+    if release_settings.get(STRICT_NETWORK):
+        return
+    in_file = settings(values)
+    suspects = [name for name, value in in_file.items() if _may_mean_strict_network(name, value)]
+    has_bare_heading = STRICT_NETWORK not in in_file and re.search(r"(?m)^strictNetwork:", values.text)
+    if has_bare_heading and in_file.get("enabled"):  # It was meant to be indented.
+        suspects.append("enabled")
+    if suspects:
+        raise DeployError(
+            f"`{suspects[0]}` in {values.file} has no effect, so {STRICT_NETWORK} would be off",
+            "Remove it. For a strict network, write `strictNetwork: {enabled: true}` instead, without any indentation.",
+        )
+
+
+def _may_mean_strict_network(name: str, value: object) -> bool:
+    """Return whether a setting looks like a misplaced or misspelled STRICT_NETWORK that is on."""
+    if name in {STRICT_NETWORK, "strictNetwork"} or value is False:
+        return False
+    if re.search(r"(?i)(labels|annotations|selector|env)\.", name):  # Users choose these keys.
+        return False
+    keys = [re.sub(r"[^a-z]", "", key) for key in name.lower().split(".")]
+    is_abbreviated = "strict" in keys
+    return is_abbreviated or bool(difflib.get_close_matches("strictnetwork", keys, cutoff=0.75))
 
 
 def _export_command(release: Release, file: Path | str) -> str:

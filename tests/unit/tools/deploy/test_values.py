@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from tools.deploy import doctor, values
+from tools.deploy.__main__ import main
 from tools.deploy.installation import Release
 from tools.deploy.shell import DeployError
 from tools.release.product import CHART, ROOT
@@ -126,3 +127,62 @@ def test_only_the_values_that_solve_a_finding_waive_it():
     assert doctor.solved_codes(values.flattened(yaml.safe_load((CHART / "values.yaml").read_text()))) == set()
     assert doctor.solved_codes({"speaker.ignoreExcludeLB": True, "loadBalancerClass": "example.org/lb"}) == {"LB062", "LB065"}
     assert doctor.solved_codes({"speaker.memberlist.enabled": False}) == {"LB061", "LB134"}
+
+
+def check_for_missed_strict_network(text):
+    file = values.Values(values.DEFAULT_FILE, text)
+    values.require_no_missed_strict_network(values.settings(file), file)
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("recommended: {strictNetwork: {enabled: true}}", "recommended.strictNetwork.enabled"),
+        ("speaker: {strictNetwork: true}", "speaker.strictNetwork"),
+        ("speaker:\n  strictNetwork:\n  enabled: true", "speaker.strictNetwork"),
+        ("strictNetwork:\nenabled: true", "enabled"),
+        ("strictNetwork: {on: true}", "strictNetwork.true"),
+        ("strict-networking: {enabled: true}", "strict-networking.enabled"),
+        ("STRICT_NETWORK: 1", "STRICT_NETWORK"),
+        ("recommended: {strict: 'yes'}", "recommended.strict"),
+        ("{strictNetwork: {enabled: false}, speaker: {strictNetwork: true}}", "speaker.strictNetwork"),
+    ],
+)
+def test_a_key_that_may_have_meant_a_strict_network_stops_the_run(text, named):
+    with pytest.raises(DeployError, match=f"`{named}` in values.yaml"):
+        check_for_missed_strict_network(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "strictNetwork: {enabled: false}",
+        "strictNetwork: {enabled: null}",
+        "strictNetwork: null",
+        "strictNetwork:\n  # enabled: true",
+        "enabled: true",
+        "speaker: {strictNetwork: false}",
+        "speaker: {nodeSelector: {example.org/strict-network: 'true'}, podAnnotations: {strict: 'true'}}",
+        "{strictNetwork: {enabled: true}, speaker: {strictNetwork: true}}",
+    ],
+)
+def test_a_file_that_is_clear_about_the_strict_network_passes(text):
+    check_for_missed_strict_network(text)
+
+
+def test_no_other_value_of_the_chart_is_taken_for_the_strict_network():
+    names = values.flattened(values.chart_defaults())
+    assert not [name for name in names if values._may_mean_strict_network(name, value=True)]
+
+
+def test_the_examples_line_for_a_strict_network_works_once_it_is_uncommented():
+    text = values.EXAMPLE.read_text().replace("#strictNetwork", "strictNetwork")
+    assert values.settings(values.Values(values.DEFAULT_FILE, text))["strictNetwork.enabled"] is True
+
+
+def test_a_huge_file_is_refused_before_the_cluster_is_asked(capsys):
+    values.DEFAULT_FILE.write_text("#" * 2**20)
+    values.require_small(values.DEFAULT_FILE)
+    values.DEFAULT_FILE.write_text("#" * (2**20 + 1))
+    assert main([]) == 2
+    assert "at most 1 MiB" in capsys.readouterr().err
