@@ -73,8 +73,10 @@ def report(cluster: Cluster, lb_class: str, required: str) -> None:
             raise DeployError(f"Service {required} got no external IP", explain(required))
         shell.note(cluster.advice(f"Service {key(service)} has no external IP. {explain(key(service))}"))
         break
+    with_endpoints = _with_ready_endpoints(cluster)
     for service in services:
-        if command := curl_command(service):
+        command = curl_command(service)
+        if command and key(service) in with_endpoints:
             answer = " It gets nginx's 404 until you add an Ingress." if key(service) == required else ""
             shell.note(f"Try {key(service)} from a machine in the LAN that is not a node.{answer}\n      {command}")
             break
@@ -90,6 +92,18 @@ def load_balancers(cluster: Cluster) -> list[Document]:
     """Return the Services of type LoadBalancer."""
     services = cluster.items("services", "--all-namespaces", shown=False)
     return [service for service in services if service["spec"]["type"] == "LoadBalancer"]
+
+
+def _with_ready_endpoints(cluster: Cluster) -> set[str]:
+    """Return the keys of the Services that have a ready endpoint."""
+    keys = set()
+    for endpoint_slice in cluster.items("endpointslices", "--all-namespaces", shown=False):
+        metadata = endpoint_slice["metadata"]
+        name = metadata.get("labels", {}).get("kubernetes.io/service-name")
+        endpoints = endpoint_slice.get("endpoints") or ()
+        if any(endpoint.get("conditions", {}).get("ready", True) for endpoint in endpoints):
+            keys.add(f"{metadata['namespace']}/{name}")
+    return keys
 
 
 def _served(cluster: Cluster, lb_class: str) -> list[Document]:

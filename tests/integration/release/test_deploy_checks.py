@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
+import trustme
 import yaml
 
 from lab.apiserver.server import running
@@ -22,7 +24,7 @@ from tests.support.installs.clone import FAILED, Clone, command
 from tests.support.marks import long
 from tests.support.ports import free_port
 from tests.support.programs import skip_if_missing
-from tools.deploy import admission, helm, history, ingress, installation, plan, values
+from tools.deploy import admission, helm, history, ingress, installation, plan, services, values
 from tools.deploy.cluster import Cluster
 from tools.deploy.records import Record
 from tools.deploy.shell import DeployError
@@ -180,6 +182,47 @@ def test_an_edited_workload_stops_the_checks_until_helm_may_replace_the_edit(clo
     assert "log-level=debug" in clone.shell(read)
     run_helm(installed, INFO, force_conflicts=forces_conflicts)
     assert "log-level=debug" not in clone.shell(read)
+
+
+def test_an_own_webhook_ca_joins_the_injected_one_without_overwrite(clone: Clone, installed: Cluster) -> None:
+    webhooks = "validatingwebhookconfiguration/metallb-webhook-configuration"
+    own_ca = trustme.CA().cert_pem.bytes()
+    injected_ca = trustme.CA().cert_pem.bytes()
+    injected = base64.b64encode(injected_ca).decode()
+
+    def patch(what: str, path: str, value: object) -> None:
+        change = json.dumps([{"op": "add", "path": path, "value": value}])
+        clone.shell(f"kubectl patch {what} -n metallb-system --field-manager=MetalLB --type=json -p '{change}'")
+
+    patch("secret/metallb-webhook-cert", "/data", {"ca.crt": injected})
+    patch(webhooks, "/webhooks/0/clientConfig/caBundle", injected)
+    release = installation.find(installed)
+    with_own = INFO | {"tls": {"webhookSecret": "own", "webhookCA": own_ca.decode()}}
+    rehearsal = helm.rehearse(installed, release, with_own, REPOSITORY, "")
+    assert base64.b64encode(own_ca + b"\n" + injected_ca).decode() in rehearsal.manifest
+    assert admission.check(installed, release, rehearsal, [], clone.values)
+
+    patch(webhooks, "/webhooks/0/timeoutSeconds", 9)
+    with pytest.raises(DeployError, match="timeoutSeconds"):
+        admission.check(installed, release, rehearsal, [], clone.values)
+
+
+def test_the_service_to_try_has_a_ready_endpoint(clone: Clone, installed: Cluster, capsys) -> None:
+    for host, (name, ready) in enumerate([("broken", False), ("working", True)], 20):
+        clone.shell(f"kubectl create service loadbalancer {name} --tcp=80")
+        status = {"status": {"loadBalancer": {"ingress": [{"ip": f"192.0.2.{host}"}]}}}
+        clone.shell(f"kubectl patch service/{name} --subresource=status -p '{json.dumps(status)}'")
+        endpoint_slice = {
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+            "addressType": "IPv4",
+            "endpoints": [{"addresses": ["198.51.100.1"], "conditions": {"ready": ready}}],
+        }
+        clone.shell(f"echo '{json.dumps(endpoint_slice)}' | kubectl create -f -")
+    services.report(installed, "", "")
+    clone.shell("kubectl delete services,endpointslices broken working")
+    assert "Try default/working" in capsys.readouterr().out
 
 
 @long
