@@ -64,7 +64,8 @@ def _message(event: Event) -> str:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
-    add_common_flags(parser, "events svc/web")
+    namespace_help = "show only this namespace (default: all; for svc/NAME, that of the kubeconfig context)"
+    add_common_flags(parser, "events svc/web", namespace_help)
     service = parser.add_argument(
         "service", metavar="svc/NAME", nargs="?", default="", help="show only the Events of this Service"
     )
