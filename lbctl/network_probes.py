@@ -47,7 +47,7 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
     wanted = plan(facts, sorted(senders.keys() - facts.silent), only)
 
     async def on(node: str, probes: Sequence[Probe]) -> list[tuple[str, Probe, ProbeResult]] | str:
-        targets = [(probe.address, probe.port) for probe in probes]
+        targets = [(probe.address, probe.port, probe.connections) for probe in probes]
         replies = await probe_client.probe(node, senders[node], targets)
         if isinstance(replies, str):
             return replies

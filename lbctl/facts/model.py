@@ -327,6 +327,8 @@ class Facts:
     """By Service, for those whose Pods were tried."""
     connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=_empty)
     """By Service, the connections that network probes have just made."""
+    untried: Mapping[str, tuple[str, ...]] = field(default_factory=_empty)
+    """By Service, why those connections do not cover all its IPs, TCP ports and endpoints."""
 
     def node_with(self, address: str) -> str | None:
         """Return the name of the Node that has an address."""

@@ -24,7 +24,7 @@ from metallb_py.kube.resources import NETWORK_POLICIES, PODS
 from metallb_py.kube.transport import Request
 
 PODS_MAX: Final = 3
-"""How many Pods are tried for each port."""
+"""How many Pods are tried for each port of a Service with many ports. With fewer ports, each gets more."""
 PORTS_MAX: Final = 8
 ROUTED_MAX: Final = 20
 _SERVICES_AT_ONCE: Final = 4
@@ -82,7 +82,9 @@ async def read(
     ports = service.spec.ports or ()
     if used:
         ports = tuple(port for port in ports if port.port in used or port.name in used)
-    backends = [backend for port in ports[:PORTS_MAX] for backend in _sample(service, port, facts)]
+    ports = ports[:PORTS_MAX]
+    pods_per_port = PODS_MAX * PORTS_MAX // max(1, len(ports))
+    backends = [backend for port in ports for backend in _in_turn(service, port, facts)[:pods_per_port]]
     names = sorted({backend.pod for backend in backends})
     documents = await asyncio.gather(*(_pod(client, namespace, name) for name in names))
     pods = dict(zip(names, documents, strict=True))
@@ -129,16 +131,15 @@ async def read_routed(client: KubeClient, facts: Facts) -> Mapping[str, tuple[Po
     return dict(zip(keys, tried, strict=True))
 
 
-def _sample(service: Service, port: ServicePort, facts: Facts) -> list[_Backend]:
-    """Return a few of the port's Pods, on as many nodes as possible. A dual-stack Pod counts once."""
+def _in_turn(service: Service, port: ServicePort, facts: Facts) -> list[_Backend]:
+    """Return the port's Pods, one of each node first. A dual-stack Pod counts once."""
     by_pod: dict[str, _Backend] = {}
     for backend in _backends(service, port, facts):
         by_pod.setdefault(backend.pod, backend)
     by_node: dict[str, list[_Backend]] = {}
     for _, backend in sorted(by_pod.items()):
         by_node.setdefault(backend.node, []).append(backend)
-    in_turn = [backend for turn in zip_longest(*by_node.values()) for backend in turn if backend is not None]
-    return in_turn[:PODS_MAX]
+    return [backend for turn in zip_longest(*by_node.values()) for backend in turn if backend is not None]
 
 
 def _backends(service: Service, port: ServicePort, facts: Facts) -> Iterator[_Backend]:

@@ -56,9 +56,11 @@ def _connect_by_socket(facts: Facts) -> tuple[Facts, Mapping[str, Sender]]:
     return facts, senders
 
 
-async def probe(node: str, send: Sender, targets: Sequence[tuple[str, int]]) -> Sequence[Mapping[str, Any]] | str:
-    """Return a node's result for each IP and port, or why it has none."""
-    body = {"questions": [{"address": address, "port": port} for address, port in targets]}
+async def probe(
+    node: str, send: Sender, targets: Sequence[tuple[str, int] | tuple[str, int, int]]
+) -> Sequence[Mapping[str, Any]] | str:
+    """Return a node's result for each IP, port and optional number of connections; or why it has none."""
+    body = {"questions": [dict(zip(("address", "port", "connections"), target, strict=False)) for target in targets]}
     try:
         response = await send(json.dumps(body).encode())
         answers = json.loads(response)["answers"]

@@ -7,8 +7,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
+from itertools import islice
 from typing import Any
 
 from config.model import IPAddress
@@ -121,19 +123,21 @@ class ProbeApi:
     async def _connect(
         self, requests: Sequence[DiagnosticProbe], replies_by_request: Sequence[Sequence[Reply]]
     ) -> Sequence[Mapping[str, Any] | None]:
-        """Try a TCP connection to the first host that replied for each IP; None where there is no reply or no port."""
+        """Try TCP connections to the first host that replied for each IP; None where there is no reply or no port."""
+        counts = policy.connections(requests)
         flows = {}
         for position, (request, replies) in enumerate(zip(requests, replies_by_request, strict=True)):
             if replies and request.port:
                 flow = Flow(request.mac, replies[0].mac, request.source, request.address, 0, request.port)
-                flows[position] = (request.interface, flow)
+                flows[position] = [(request.interface, flow)] * counts[position]
         results: dict[int, Mapping[str, Any]]
         try:
-            responses = await connect(list(flows.values()), self._open_socket)
+            responses = await connect([flow for repeats in flows.values() for flow in repeats], self._open_socket)
         except OSError as error:
             results = {position: {"error": str(error)} for position in flows}
         else:
-            results = dict(zip(flows, map(_render_response, responses), strict=True))
+            remaining = iter(responses)
+            results = {position: _render_responses(list(islice(remaining, counts[position]))) for position in flows}
         return [results.get(position) for position in range(len(requests))]
 
     def _render(
@@ -150,8 +154,12 @@ class ProbeApi:
         return {"interface": request.interface, "replies": repliers, "all_known": speakers.all_ours, "connection": connection}
 
 
-def _render_response(response: tuple[Outcome, float] | None) -> Mapping[str, Any]:
-    if response is None:
-        return {"said": "nothing"}
-    outcome, after_s = response
-    return {"said": outcome.value, "after_s": round(after_s, 4)}
+def _render_responses(responses: Sequence[tuple[Outcome, float] | None]) -> Mapping[str, Any]:
+    """Return the best outcome of a port's connections, and the number of each outcome."""
+    answered = [response for response in responses if response is not None]
+    counts = dict(Counter(outcome.value for outcome, _ in answered))
+    counts["nothing"] = len(responses) - len(answered)
+    if not answered:
+        return {"said": "nothing", "counts": counts}
+    outcome, after_s = min(answered)  # "accepted" sorts first.
+    return {"said": outcome.value, "after_s": round(after_s, 4), "counts": counts}

@@ -69,6 +69,27 @@ async def test_probes_pass_a_tc_egress_filter_and_report_the_responder(port: int
     assert response[0] is Outcome.ACCEPTED
 
 
+@pytest.mark.needs("nft")
+@pytest.mark.parametrize("address", VIPS, ids=str)
+@pytest.mark.parametrize(
+    ("rule", "outcomes"),
+    [
+        ("jhash tcp sport mod 2 0 drop", {Outcome.ACCEPTED, None}),
+        ("jhash tcp sport mod 2 0 reject with tcp reset", {Outcome.ACCEPTED, Outcome.REFUSED}),
+        ("numgen inc mod 4 0 drop", {Outcome.ACCEPTED}),
+    ],
+    ids=["some flows are lost", "some flows are refused", "some packets are lost"],
+)
+async def test_repeats_of_a_flow_are_separate_connections(port: int, address: IPAddress, rule: str, outcomes) -> None:
+    with closing(ProbeSockets()) as sockets:
+        await reply_to(sockets, a_probe(address, port))  # The link is up.
+    table = f"table inet lossy {{ chain in {{ type filter hook input priority 0; tcp flags == syn {rule}; }}; }}"
+    await asyncio.to_thread(subprocess.run, ["ip", "netns", "exec", CLIENT, "nft", table], check=True)
+    responses = await connect([("eth1", Flow(OWN, PROBED, SOURCES[address], address, 0, port))] * 64)
+    assert len(responses) == 64
+    assert {response and response[0] for response in responses} == outcomes
+
+
 def tcp_counter(namespace: str, name: str) -> int:
     with inside(namespace):
         lines = Path("/proc/thread-self/net/snmp").read_text(encoding="ascii").splitlines()

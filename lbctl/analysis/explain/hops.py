@@ -299,18 +299,23 @@ def _routers(explanation: Explanation) -> Hop:
 def _proxy(explanation: Explanation, facts: Facts) -> Hop:
     key = explanation.service
     connections = facts.connections.get(key, ())
+    untried = "; ".join(reason.removeprefix(f"{key}: ") for reason in facts.untried.get(key, ()))
     if lost := [entry for entry in connections if entry.attempt is Attempt.NO_RESULT]:
         text = f"a connection from node {lost[0].node} to {lost[0].port} timed out, but that node may be the cause"
         hint = "If clients time out too, check the NetworkPolicies, kube-proxy, the nodes' firewalls and the Pod network (CNI)."
-        return Hop(PROXY, State.NOT_TESTED, text, _probe(key), hint)
+        return Hop(PROXY, State.NOT_TESTED, untried or text, _probe(key), hint)
     accepted = [entry for entry in connections if entry.attempt is Attempt.ACCEPTED]
     if accepted:
         ports = sorted({entry.port for entry in accepted})
         text = f"{explanation.announced_by} forwarded connections from node {accepted[0].node} to {join_limited(ports, 5)}"
+        if explanation.routers:
+            untried = untried or "the way over BGP was not tried"
+        if untried:
+            return Hop(PROXY, State.NOT_TESTED, f"{text}, but {untried}", _probe(key), data={"ports": ports})
         return Hop(PROXY, State.OK, text, data={"ports": ports})
     if not explanation.announced:
         return Hop(PROXY, State.NOT_TESTED, "no node is known to get its traffic")
-    text = "no connection through the IP was confirmed"
+    text = untried or "no connection through the IP was confirmed"
     nodes = announcers(key, facts).nodes
     if nodes and nodes <= node_health.forwarding(facts):
         text += f"; the forwarding checks through {join_limited(sorted(nodes), 3)} pass"

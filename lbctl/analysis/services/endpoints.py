@@ -87,6 +87,14 @@ def odds(service: Service, version: int, facts: Facts) -> int:
     return by_node.total()
 
 
+def used_by(node: str, service: Service, version: int, facts: Facts) -> int:
+    """Return over how many ready endpoints a node spreads the connections to an IP."""
+    ready = [endpoint for endpoint in _endpoints_in(_serving(service, facts, version)) if endpoint.is_ready]
+    if service.spec.external_traffic_policy == "Local":
+        return sum(endpoint.node_name == node for endpoint in ready)
+    return len(ready)
+
+
 def unserved_ports(service: Service, version: int | None, node: str | None, facts: Facts) -> list[ServicePort]:
     """Return the ports for which a node (None: every node) has no endpoint of an IP version (None: of any).
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
+from lbctl.analysis.services import endpoints
 from lbctl.facts.model import Attempt, Facts, PodPort
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -88,7 +89,11 @@ def judge(service: Service, port: ServicePort, facts: Facts) -> PortResult:
         if unforwarded is not None:
             other = f"{unforwarded.number}/{_OTHER_PROTOCOL[port.protocol]}"
             evidence += f"; {unforwarded.pod} also declares {other}, which this IP does not forward"
-        return PortResult(PortState.OPEN, evidence)
+        gap = _gap(service, name, pods, facts)
+        if not gap:
+            return PortResult(PortState.OPEN, evidence)
+        silent = [pod for pod in pods if Attempt.ACCEPTED not in {pod.on_ip, pod.on_localhost}]
+        return PortResult(PortState.UNTESTED, f"{evidence}, but {gap}", hint=_hint(silent))
     if unforwarded is not None and port.protocol == "TCP" and _is_undeclared(unforwarded):
         text = f"port {name} leads to {unforwarded.target}, but Pod {unforwarded.pod} declares only {unforwarded.number}/UDP"
         return PortResult(PortState.FAULTY, finding=Finding("LB067", text, _SET_PROTOCOL, port=name))
@@ -128,7 +133,7 @@ def _closed_finding(port: ServicePort, closed: Sequence[PodPort], *, all_closed:
 
 
 def _names(pods: Sequence[PodPort]) -> str:
-    return ", ".join(pod.pod for pod in pods)
+    return join_limited([pod.pod for pod in pods], 3)
 
 
 def _evidence(pods: Sequence[PodPort], accepted_from: Sequence[str]) -> str:
@@ -138,8 +143,22 @@ def _evidence(pods: Sequence[PodPort], accepted_from: Sequence[str]) -> str:
         return f"a Pod accepted a connection from node {accepted_from[0]}"
     inside = [pod for pod in pods if pod.on_localhost is Attempt.ACCEPTED and pod.on_ip is not Attempt.REFUSED]
     if inside:
-        return f"{inside[0].target} is open inside Pod {_names(inside)} (tried only on localhost)"
+        return f"{inside[0].target} is open inside Pod {_names(inside)}"
     return ""
+
+
+def _gap(service: Service, port: str, pods: Sequence[PodPort], facts: Facts) -> str:
+    """Return why the evidence does not cover every ready Pod; empty if it does."""
+    through_the_ip = {entry.attempt for entry in facts.connections.get(service.key, ()) if entry.port == port}
+    if through_the_ip == {Attempt.ACCEPTED} and not facts.untried.get(service.key):
+        return ""
+    ready = endpoints.ready_count(service.key, facts)
+    confirmed = sum(pod.on_ip is Attempt.ACCEPTED for pod in pods)
+    if confirmed >= ready:
+        return ""
+    if not confirmed and not through_the_ip:
+        return "only localhost was tried"
+    return f"{ready - confirmed} of {ready} endpoints are unconfirmed"
 
 
 def _why_untested(port: ServicePort, pods: Sequence[PodPort]) -> str:

@@ -5,6 +5,7 @@ The API must not be usable as a network scanner, so it probes only the IPs and p
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
@@ -18,6 +19,9 @@ from speaker.decide.world import Link
 
 MAX_TARGETS: Final = 32
 """The maximum number of targets in one request."""
+CONNECTIONS_DEFAULT: Final = 8
+CONNECTIONS_MAX: Final = 64
+CONNECTIONS_PER_REQUEST: Final = MAX_TARGETS * CONNECTIONS_DEFAULT
 BURST, RATE_PER_S = 64, 4
 """The token bucket of probe targets for this node."""
 
@@ -30,6 +34,8 @@ class ProbeTarget(msgspec.Struct, frozen=True):
 
     address: str
     port: int = 0
+    connections: int = CONNECTIONS_DEFAULT
+    """How many connections to try, so that each endpoint gets one."""
 
 
 class RequestBody(msgspec.Struct, frozen=True):
@@ -46,6 +52,7 @@ class DiagnosticProbe(msgspec.Struct, frozen=True):
     interface: InterfaceName
     mac: bytes
     source: IPAddress
+    connections: int = CONNECTIONS_DEFAULT
 
 
 def parse_request(body: bytes) -> Sequence[ProbeTarget] | str:
@@ -57,6 +64,16 @@ def parse_request(body: bytes) -> Sequence[ProbeTarget] | str:
     if not 0 < len(questions) <= MAX_TARGETS:
         return f"questions must have 1 to {MAX_TARGETS} entries, not {len(questions)}"
     return questions
+
+
+def connections(probes: Sequence[DiagnosticProbe]) -> list[int]:
+    """Return how many connections each probe of a request may try. Probes of the same IP and port share that limit."""
+    repeats = Counter((probe.address, probe.port) for probe in probes)
+    counts = []
+    for probe in probes:
+        limit = min(CONNECTIONS_PER_REQUEST // len(probes), CONNECTIONS_MAX // repeats[probe.address, probe.port])
+        counts.append(max(1, min(probe.connections, limit)))
+    return counts
 
 
 def validate(
@@ -81,5 +98,5 @@ def validate(
     for link in links:
         for own in addresses.get(link.name, ()):
             if address in own.network and own.ip != address and why_not(link) is None:
-                return DiagnosticProbe(address, target.port, link.name, link.mac, own.ip)
+                return DiagnosticProbe(address, target.port, link.name, link.mac, own.ip, target.connections)
     return f"no interface of this node is in the same subnet as {address}"

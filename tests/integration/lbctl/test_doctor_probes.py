@@ -75,4 +75,4 @@ async def test_network_probes_need_a_separate_permission(cluster: Cluster, capsy
         running.cancel()
     assert [one["code"] for one in found["findings"]] == ["LB071"]
     assert MAC in found["findings"][0]["finding"]
-    assert bodies == [{"questions": [{"address": "192.168.20.20", "port": 80}]}]
+    assert bodies == [{"questions": [{"address": "192.168.20.20", "port": 80, "connections": 8}]}]

@@ -52,7 +52,7 @@ def test_unsupported_port_is_skipped(spec: dict[str, Any]) -> None:
 def test_every_tcp_port_is_tried_unless_no_endpoint_has_it() -> None:
     ports = [{"name": name, "port": port} for name, port in (("a", 80), ("b", 443), ("c", 8443))]
     facts = a_cluster(a_service(ports=ports), announced("n1"), endpoints() | {"ports": ports[:2]})
-    assert asked_for(facts) == {"n2": [("192.0.2.10", 80)], "n3": [("192.0.2.10", 443)]}
+    assert asked_for(facts) == {"n3": [("192.0.2.10", 80), ("192.0.2.10", 443)]}
     assert plan(facts, NODES).left_out == ("default/web port 8443/TCP: no endpoint has the port (LB067)",)
 
 

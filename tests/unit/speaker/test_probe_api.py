@@ -79,6 +79,15 @@ async def test_no_reply_differs_from_unusable_interface(harness: ProbeHarness) -
     assert answer["refusal"].startswith("eth0 cannot be used: ")
 
 
+@pytest.mark.parametrize(("wanted", "repeats", "tried"), [(12, 1, 12), (-1, 1, 1), (10**9, 1, 64), (64, 32, 2)])
+async def test_the_number_of_connections_is_limited(harness: ProbeHarness, monkeypatch, wanted, repeats, tried) -> None:
+    monkeypatch.setattr(wires, "RecordingWire", ReplyingSocket)
+    monkeypatch.setattr("speaker.layer2.probe.tcp.TRIES", 1)
+    body = {"questions": [{"address": "192.0.2.10", "port": 80, "connections": wanted}] * repeats}
+    _, response = await harness.api.handle(json.dumps(body).encode())
+    assert [answer["connection"]["counts"] for answer in response["answers"]] == [{"nothing": tried}] * repeats
+
+
 async def test_probe_requests_are_limited(harness: ProbeHarness) -> None:
     many = [("203.0.113.9", 80)] * MAX_TARGETS
     for _ in range(BURST // MAX_TARGETS):
