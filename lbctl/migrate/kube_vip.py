@@ -61,18 +61,33 @@ def serves_only_control_plane(container_settings: Mapping[str, str]) -> bool:
 
 def control_planes(document: Document) -> list[dict[str, str]]:
     """Return the settings() of a workload's kube-vip containers that hold the API server's IP."""
-    holders = []
-    for container in _containers(document):
-        variables = _environment(document, container).value
-        words = [*at(container, "command", list[Any]()), *at(container, "args", list[Any]())]
-        container_settings = settings(variables, list(map(str, words)))
-        if container_settings["cp_enable"] == "true":
-            holders.append(container_settings)
-    return holders
+    all_settings = [_settings_of(document, container) for container in _containers(document)]
+    return [container_settings for container_settings in all_settings if container_settings["cp_enable"] == "true"]
+
+
+def _settings_of(document: Document, container: Mapping[str, Any]) -> dict[str, str]:
+    variables = _environment(document, container).value
+    words = [*at(container, "command", list[Any]()), *at(container, "args", list[Any]())]
+    return settings(variables, list(map(str, words)))
+
+
+def _serves_no_services(document: Document) -> bool:
+    """Return whether a workload is known to hold only the API server's IP. A variable from elsewhere could change that."""
+    containers = _containers(document)
+    for container in containers:
+        unseen = [entry.get("name") for entry in objects_at(container, "env") if "valueFrom" in entry]
+        if container.get("envFrom") or "svc_enable" in unseen:
+            return False
+        if not serves_only_control_plane(_settings_of(document, container)):
+            return False
+    return bool(containers)
 
 
 def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
+    left_alone = list(filter(_serves_no_services, documents))
+    yield from (FieldReader(reference(document), {}) for document in left_alone)
+    documents = [document for document in documents if document not in left_alone]
     announcers = [_environment(document, container) for document in documents for container in _containers(document)]
     for document in documents:
         for holder in control_planes(document):

@@ -57,8 +57,15 @@ def test_one_for_the_control_plane_is_accepted(
     container: Container, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert output(["check"], container, tmp_path, capsys) == "0 objects, 0 errors, 0 warnings\n"
-    assert "control plane VIP" in output(["migrate", "convert"], container, tmp_path, capsys)
+    assert output(["migrate", "convert"], container, tmp_path, capsys) == ""
     assert not doctor_objects(container)
+
+
+def test_the_router_of_one_for_the_control_plane_is_not_converted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    container = variables(cp_enable="true", bgp_enable="true", bgp_as="64512", bgp_peers="192.0.2.1:64513::false")
+    assert output(["migrate", "convert"], container, tmp_path, capsys) == ""
+    may_serve_services = container | {"envFrom": [{"configMapRef": {"name": "settings"}}]}
+    assert "kind: BGPPeer" in output(["migrate", "convert"], may_serve_services, tmp_path, capsys)
 
 
 @pytest.mark.parametrize("container", BOTH)
