@@ -241,11 +241,19 @@ class NodeSpec(ApiStruct, frozen=True, kw_only=True):
     pod_cidrs: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
 
 
+class NodeInfo(ApiStruct, frozen=True, kw_only=True):
+    """The software of a Node. Only lbctl reads it."""
+
+    kubelet_version: str = ""
+    os_image: str = ""
+
+
 class NodeStatus(ApiStruct, frozen=True, kw_only=True):
     """The status of a Node, as the kubelet reports it."""
 
     addresses: tuple[NodeAddress, ...] | None = None
     conditions: tuple[Condition, ...] | None = None
+    node_info: NodeInfo | None = None
 
 
 class Node(View, frozen=True, kw_only=True):

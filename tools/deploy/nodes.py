@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from config import node_addresses
 from config.model import IPAddress
 from lbctl.output.shell import pasteable
+from lbctl.platforms import Distribution, distribution_of
 from tools.deploy import shell
 from tools.deploy.cluster import Document
 from tools.deploy.shell import DeployError
@@ -30,6 +31,7 @@ class Node:
     is_microk8s: bool = False
     labels: Mapping[str, str] = field(default_factory=dict, compare=False)
     is_talos: bool = False
+    distribution: Distribution = Distribution.OTHER
 
     def matches(self, selector: Mapping[str, str]) -> bool:
         """Return whether a nodeSelector admits it."""
@@ -43,6 +45,7 @@ def parse(document: Document) -> Node:
     info = status.get("nodeInfo", {})
     conditions = {condition["type"]: condition["status"] for condition in status.get("conditions", ())}
     addresses = node_addresses.read((entry["type"], entry["address"]) for entry in status.get("addresses", ()))
+    distribution = distribution_of(document)
     return Node(
         name=document["metadata"]["name"],
         ready=conditions.get("Ready") == "True",
@@ -53,9 +56,10 @@ def parse(document: Document) -> Node:
         runtime=info.get("containerRuntimeVersion", ""),
         provider_id=document.get("spec", {}).get("providerID", ""),
         minikube_profile=document["metadata"].get("labels", {}).get("minikube.k8s.io/name", ""),
-        is_microk8s="microk8s.io/cluster" in document["metadata"].get("labels", {}),
+        is_microk8s=distribution is Distribution.MICROK8S,
         labels=document["metadata"].get("labels", {}),
-        is_talos=info.get("osImage", "").startswith("Talos"),
+        is_talos=distribution is Distribution.TALOS,
+        distribution=distribution,
     )
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
 from config.text import join_limited
+from lbctl import platforms
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts, PodInfo
 from lbctl.migrate import kube_vip
-from metallb_py.kube.objects import Node
 
 _SERVICELB: Final = "klipper-lb"
 _KUBE_VIP: Final = "kube-vip"
@@ -35,8 +34,6 @@ _REMEDIES: Final = {
 }
 _OWN_CLASS: Final = "Or give metallb-py its own loadBalancerClass (--lb-class)."
 _API_SERVER_PORT: Final = 6443
-_K3S_ARGUMENTS: Final = "k3s.io/node-args"
-"""The annotation in which k3s lists a node's arguments, with those from its configuration files."""
 
 
 def running(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
@@ -55,29 +52,16 @@ def running(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
 def idle_servicelb(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
     """Yield a finding if k3s's ServiceLB is on but has no Pod, as before the first Service.
 
-    It is only a warning where metallb-py runs already, or where k3s's cloud controller, which hosts ServiceLB, may be off.
+    It is only a warning where metallb-py runs already. k3s runs ServiceLB even with --disable-cloud-controller.
     """
     if any(_fragment(pod) == _SERVICELB for pod in pods):
         return
-    arguments_of = {node.metadata.name: _k3s_arguments(node) for node in facts.nodes or ()}
+    arguments_of = {node.metadata.name: platforms.k3s_arguments(node.metadata.annotations or {}) for node in facts.nodes or ()}
     servers = sorted(name for name, arguments in arguments_of.items() if _starts_servicelb(arguments))
     if not servers:
         return
-    may_be_off = all("--disable-cloud-controller" in arguments_of[name] for name in servers)
     text = f"k3s ServiceLB is not disabled on {join_limited(servers, 3)}, and would claim LoadBalancer Services too"
-    yield Finding("LB062", text, f"{_REMEDIES[_SERVICELB]} {_OWN_CLASS}", advisory=may_be_off or bool(facts.daemons))
-
-
-def _k3s_arguments(node: Node) -> list[str]:
-    """Return the arguments of k3s on a node, with each flag apart from its value; none if they are unknown."""
-    annotations = node.metadata.annotations or {}
-    try:
-        listed = json.loads(annotations.get(_K3S_ARGUMENTS, "[]"))
-    except (ValueError, RecursionError):
-        return []
-    if not isinstance(listed, list):
-        return []
-    return [part for argument in listed for part in str(argument).split("=", 1)]
+    yield Finding("LB062", text, f"{_REMEDIES[_SERVICELB]} {_OWN_CLASS}", advisory=bool(facts.daemons))
 
 
 def _starts_servicelb(arguments: Sequence[str]) -> bool:

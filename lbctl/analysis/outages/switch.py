@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from lbctl import platforms
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.features import Features
 from lbctl.analysis.outages.limits import Cause, Weakness
@@ -20,8 +21,6 @@ WAITS: Final = Weakness("MetalLB waits for Kubernetes to notice the dead node")
 _FRR_HOLD_TIME_S: Final = 180
 _FRR_HOLD_TIME_SINCE: Final = (0, 14, 9)
 _MAJORITY_MIN: Final = 3
-_BYPASSING_AGENTS: Final = {"cilium": "Cilium", "antrea-agent": "Antrea"}
-"""The DaemonSets of the CNIs that take the Pods' packets past a speaker's rules."""
 
 
 def metallb_features(facts: Facts) -> Features:
@@ -62,19 +61,15 @@ def metallb_hold_time_s(facts: Facts) -> int | None:
 
 
 def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
-    """Return the features that the recommended install would have, as far as the nodes and their DaemonSets tell."""
-    owners = (owner for pod in pods for owner in pod.metadata.owner_references or ())
-    daemon_sets = {owner.name for owner in owners if owner.kind == "DaemonSet"}
+    """Return the features of the install that `lbctl migrate plan` would choose, as far as the Nodes and Pods tell."""
+    platform = platforms.judge(facts.nodes or (), [(pod.metadata.name, _images(pod)) for pod in pods])
+    if platform.obstacle:
+        return _basic_features(Weakness(platform.obstacle))
     no_majority = None
     if len(facts.daemons_of("speaker")) < _MAJORITY_MIN:
         no_majority = Weakness("fast failover needs three nodes", "Run speakers on at least three nodes.")
-    no_steering = None
-    if "cilium" in daemon_sets and "kube-proxy" not in daemon_sets:
-        no_steering = Weakness("traffic steering needs kube-proxy, which Cilium seems to replace")
-    bypassed = None
-    for agent, cni in _BYPASSING_AGENTS.items():
-        if agent in daemon_sets:
-            bypassed = Weakness(f"{cni} bypasses the redirects")
+    no_steering = Weakness(platform.no_steering) if platform.no_steering else None
+    bypassed = Weakness(f"{platform.cni} bypasses the redirects") if platform.bypasses_redirects else None
     return Features(
         detection=Cause(limits.FAST_DETECTION) if no_steering is None else no_steering.costs(limits.PATIENT_DETECTION),
         slow_election=None,
@@ -86,3 +81,21 @@ def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
         steers=no_steering is None,
         unverified=(),
     )
+
+
+def _basic_features(reason: Weakness) -> Features:
+    return Features(
+        detection=reason.costs(limits.PATIENT_DETECTION),
+        slow_election=None,
+        no_avoidance=reason,
+        no_pod_redirects=reason,
+        no_cluster_ip_redirects=reason,
+        no_marks=reason,
+        narrow_scope=None,
+        steers=False,
+        unverified=(),
+    )
+
+
+def _images(pod: Pod) -> list[str]:
+    return [container.image for container in pod.spec.containers or ()]

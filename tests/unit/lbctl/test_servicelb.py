@@ -26,7 +26,7 @@ def verdicts(annotation, *, is_installed=False, pods=()):
     [
         ("server", ["fail LB062"]),
         ("server --disable traefik --node-label servicelb=no", ["fail LB062"]),
-        ("server --disable-cloud-controller", ["warn LB062"]),
+        ("server --disable-cloud-controller", ["fail LB062"]),
         ("server --disable traefik --disable servicelb", []),
         ("server --disable=traefik,servicelb", []),
         ("agent --server https://192.0.2.1:6443", []),

@@ -94,6 +94,8 @@ def test_no_gain_is_claimed_over_an_unknown_outage():
         (["kube-flannel-ds"], "up to 1.5 s", "up to 1.5 s"),
         (["cilium", "kube-proxy"], "up to 1.5 s", "up to 5 s"),
         (["cilium"], "up to 5 s", "up to 5 s"),
+        (["calico-node"], "up to 5 s", "up to 5 s"),
+        (["calico-node", "kube-proxy"], "up to 1.5 s", "up to 1.5 s"),
     ],
 )
 def test_the_cni_limits_what_the_switch_promises(daemon_sets, external, behind_ingress):
@@ -104,6 +106,20 @@ def test_the_cni_limits_what_the_switch_promises(daemon_sets, external, behind_i
         site.service(name, owner="DaemonSet")
     assert outages(site, "svc/traefik")[1] == external
     assert outages(site, "ingress/shop")[1] == behind_ingress
+
+
+@pytest.mark.parametrize(
+    ("kubelet", "cilium", "switched"),
+    [("v1.34.1", "v1.19.0", "up to 5 s"), ("v1.34.1", "v1.18.2", "up to 56 s"), ("v1.29.4", "v1.19.0", "up to 56 s")],
+)
+def test_no_gain_is_promised_where_the_plan_gives_the_basic_install(kubelet, cilium, switched):
+    site = SiteBuilder()
+    site.use_metallb()
+    site.load_balancer("web", policy="Cluster")
+    site.service("cilium", owner="DaemonSet", pod={"containers": [{"image": f"quay.io/cilium/cilium:{cilium}"}]})
+    for node in site.find("Node"):
+        node["status"]["nodeInfo"] = {"kubeletVersion": kubelet}
+    assert outages(site, "svc/web") == ("up to 56 s", switched)
 
 
 def test_the_switch_is_advised_only_where_it_gains_and_the_limit_applies_to_today(capsys):

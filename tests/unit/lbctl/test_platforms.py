@@ -1,0 +1,58 @@
+"""The judgement of a platform from its Nodes and Pods."""
+
+import json
+
+import pytest
+
+from lbctl.platforms import judge
+from metallb_py.kube.resources import NODES
+from tests.support.lbctl.clusters import a_node
+
+
+def node(kubelet="v1.34.1", labels=None, k3s_arguments=None):
+    document = a_node("n1")
+    document["metadata"]["labels"] = labels or {}
+    if k3s_arguments:
+        document["metadata"]["annotations"] = {"k3s.io/node-args": json.dumps(k3s_arguments)}
+    document["status"]["nodeInfo"] = {"kubeletVersion": kubelet}
+    return document
+
+
+@pytest.mark.parametrize(
+    ("document", "pods", "lacks_kube_proxy"),
+    [
+        (node(), ["kube-flannel-ds-x7k2p"], False),
+        (node(), ["calico-node-x7k2p", "kube-proxy-b4n8c"], False),
+        (node(), ["calico-node-x7k2p"], True),
+        (node(), ["kube-router-x7k2p"], True),
+        (node(), ["ovnkube-node-x7k2p"], True),
+        (node(), ["cilium-operator-5d9f-x7k2p"], False),
+        (node("v1.34.1+rke2r1"), ["cilium-x7k2p", "kube-proxy-node-1.example.org"], False),
+        (node("v1.34.1+rke2r1"), ["cilium-x7k2p"], True),
+        (node("v1.34.1+k3s1"), ["cilium-x7k2p"], False),
+        (node("v1.34.1+k3s1", k3s_arguments=["server", "--disable-kube-proxy"]), ["cilium-x7k2p"], True),
+        (node(labels={"microk8s.io/cluster": "true"}), ["calico-node-x7k2p"], False),
+    ],
+)
+def test_kube_proxy_is_missing_only_beside_a_cni_that_can_replace_it(document, pods, lacks_kube_proxy):
+    for form in (document, NODES.from_mapping(document)):
+        assert judge([form], [(name, []) for name in pods]).lacks_kube_proxy == lacks_kube_proxy
+
+
+@pytest.mark.parametrize(
+    ("document", "tag", "others", "obstacle"),
+    [
+        (node(), "v1.18.3@sha256:0a1b", [], "Cilium 1.18"),
+        (node(), "v1.18.3", ["kube-proxy-b4n8c"], ""),
+        (node(), "v1.19.0", [], ""),
+        (node(), "latest", [], ""),
+        (node("v1.29.9"), "v1.19.0", [], "Kubernetes 1.30"),
+        (node(labels={"node.openshift.io/os_id": "rhcos"}), "v1.19.0", [], "OpenShift"),
+    ],
+)
+def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document, tag, others, obstacle):
+    pods = [("cilium-x7k2p", [f"mirror.example.org:5000/cilium:{tag}"]), *((name, []) for name in others)]
+    platform = judge([document], pods)
+    assert obstacle in platform.obstacle
+    assert bool(platform.obstacle) == bool(obstacle)
+    assert platform.may_have_old_cilium == (tag == "latest")
