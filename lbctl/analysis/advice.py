@@ -34,6 +34,8 @@ _SECOND_HOLDER: Final = frozenset({"LB020", "LB071", "LB091"})
 _KEEP_API_SERVERS_IP: Final = (
     "This is the API server's IP, so leave it there. Remove it from the pool, and give the Service another IP."
 )
+_UNEQUAL_SPEAKERS: Final = frozenset({"LB076", "LB085", "LB086", "LB095"})
+_FINISH_MIGRATION: Final = "Some speakers are still MetalLB's. `lbctl migrate plan` says how to finish the migration."
 
 
 def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Finding:
@@ -42,6 +44,8 @@ def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Fi
         return replace(finding, advice=f"{facts.not_installed}. To install it, see docs/how-to/install.md.")
     if finding.code in _SECOND_HOLDER and any(finding.names(str(ip)) for ip in api_server_ips.off_nodes(facts)):
         return replace(finding, advice=_KEEP_API_SERVERS_IP)
+    if finding.code in _UNEQUAL_SPEAKERS and facts.runs_metallb:
+        return replace(finding, advice=_FINISH_MIGRATION)
     text = finding.advice
     if not text and service is not None:
         text = _advice(finding.code, service, facts)

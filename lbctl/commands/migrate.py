@@ -1,26 +1,30 @@
-"""`lbctl migrate plan|convert`: reads the objects, and prints the result of lbctl.migrate.plan or lbctl.migrate.convert."""
+"""`lbctl migrate plan|save|convert`: reads the objects, and prints or writes what lbctl.migrate makes of them."""
 
 from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
 from itertools import groupby
+from pathlib import Path
 
 from config.problem import as_json
 from config.text import LINE_MAX, sanitize
 from lbctl.documents import UNREADABLE, Document
+from lbctl.documents.trees import metadata_map, reference
 from lbctl.facts import interruptible
 from lbctl.facts.api import cluster_name
 from lbctl.gitops.repository import read
-from lbctl.migrate import repository
-from lbctl.migrate.cluster import objects
+from lbctl.migrate import applied, frr, helm, manager, repository, target
+from lbctl.migrate.block import Block, image_command
+from lbctl.migrate.cluster import objects, replaced_objects
 from lbctl.migrate.convert import FORMATS
 from lbctl.migrate.helm import Upgrade, node_by_node, upgrade
-from lbctl.migrate.installed import BGP_MODES, Version, format_version, parse_version
-from lbctl.migrate.plan import Plan, Stated, plan
+from lbctl.migrate.installed import BGP_MODES, Version, components, format_version, parse_version
+from lbctl.migrate.plan import REGISTRY_STEP, Plan, Stated, plan
 from lbctl.migrate.steps import GUIDE, Section
+from lbctl.migrate.unfinished import Unfinished
 from lbctl.migrate.writing import as_yaml
 from lbctl.options import (
     DEFAULT_NAMESPACE,
@@ -35,13 +39,16 @@ from lbctl.options import (
 )
 from lbctl.output.advice import qualified
 from lbctl.output.formats import format_data, format_line
+from lbctl.output.shell import shell_text
 from lbctl.output.terminal import progress
 
 READY = "Ready to migrate: no prerequisites and no behaviour changes found."
 READY_WITH_NOTES = "Ready to migrate: no prerequisites are left."
 HOW_TO_ACCEPT = "If you have dealt with an entry marked [NAME] in a way that lbctl cannot see, pass --accept NAME."
 WHAT_IF = "To see which outages the switch would shorten, run `lbctl what-if`."
-WITHOUT_HELM = f"No Helm release was found. For the steps to the recommended install with manifests, see {GUIDE}#manifests."
+WITHOUT_HELM = f"No Helm release was found. For a switch with manifests, see {GUIDE}#manifests."
+WITHHELD = "The commands appear when no entry is left under Prerequisites and Not checked."
+MIGRATED = f"Nothing to migrate: metallb-py is installed. For the last step and the rollback, see {GUIDE}."
 INCOMPLETE = "Incomplete: no prerequisites found, but not everything could be checked."
 
 
@@ -64,8 +71,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
     planning = subcommands.add_parser(
         "plan",
         help="list prerequisites and behaviour changes of replacing MetalLB",
-        description="List the prerequisites and behaviour changes of replacing MetalLB, and print the upgrade command for a "
-        "Helm release. Reads the cluster, or files and directories (recursively). Changes nothing.",
+        description="List the prerequisites and behaviour changes of replacing MetalLB, and print the commands that "
+        "switch. Reads the cluster, or files and directories (recursively). Changes nothing.",
         epilog="example: lbctl migrate plan",
     )
     planning.add_argument("files", nargs="*", metavar="FILE", help=f"{files} (default: read the cluster)")
@@ -73,6 +80,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     planning.add_argument(
         "--image-repository", default="", metavar="NAME", help="your metallb-py image, for the upgrade command"
     )
+    planning.add_argument("--strict-network", action="store_true", help="print the commands for a strict network")
     planning.add_argument(
         "--metallb-version", type=_version, metavar="VERSION", help="the MetalLB release that you run (default: detected)"
     )
@@ -86,6 +94,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     add_output_flag(planning)
     add_connection_flags(planning)
+    saving = subcommands.add_parser(
+        "save",
+        help="save MetalLB's objects for a rollback without Helm",
+        description="Write the objects that a switch with manifests replaces to a file, which the rollback applies. "
+        "Once the switch has begun, the file is left as it is.",
+        epilog="example: lbctl migrate save metallb-rollback.yaml",
+    )
+    saving.add_argument("file", type=Path, metavar="FILE", help="the file to write")
+    add_connection_flags(saving)
 
 
 def _version(text: str) -> Version:
@@ -97,7 +114,8 @@ def _version(text: str) -> Version:
 
 def run(options: argparse.Namespace) -> int:
     """Return the exit status: 0 ready, 1 there are prerequisites or unsupported settings, 2 something could not be checked."""
-    return _convert(options) if options.action == "convert" else _plan(options)
+    actions = {"convert": _convert, "plan": _plan, "save": _save}
+    return actions[options.action](options)
 
 
 def _plan(options: argparse.Namespace) -> int:
@@ -113,23 +131,34 @@ def _plan(options: argparse.Namespace) -> int:
     for text in unread:
         print(f"not checked: {text}", file=sys.stderr)
     namespace = options.namespace or DEFAULT_NAMESPACE
-    stated = Stated(namespace, options.metallb_version, options.bgp_mode or "", frozenset(options.accept))
+    stated = Stated(
+        namespace, options.metallb_version, options.bgp_mode or "", frozenset(options.accept), options.image_repository
+    )
     migration = plan(documents, everything=not options.files, stated=stated)
     if migration is None:
         remedy = "check the path" if options.files else "check the context and --namespace"
         raise CommandError(f"nothing was checked: found no MetalLB resources, workloads or Helm values; {remedy}")
-    upgrades = list(_upgrades(migration, namespace, options))
+    connection = cluster_flags(options)
+    if options.cluster:  # Helm has no such flag.
+        connection["--server"] = credentials(options).access.server
+    upgrades = list(_upgrades(migration, namespace, options, connection))
     status = _exit_status(migration, unread)
+    block = None
+    if migration.unfinished:
+        block = _next_steps(migration.unfinished, migration, documents, connection)
+    elif status == EXIT_OK:
+        block = _switch_with_manifests(migration, options, connection)
     if options.output in {"json", "yaml"}:
-        print(format_data(_data(migration, upgrades, unread, status), options.output))
+        print(format_data(_data(migration, upgrades, block, unread, status), options.output))
     else:
-        _print(migration, upgrades, status)
+        _print(migration, status, is_migrated=not migration.speakers and not options.files)
+        _print_commands(migration, upgrades, block)
     for name in sorted(stated.accepted - {step.name for step in migration.steps}):
         print(f"--accept {sanitize(name)}: this plan has no such prerequisite", file=sys.stderr)
     if any(speakers.version is None for speakers in migration.speakers):
         print("MetalLB's version is unknown. Pass --metallb-version to compare with the release that you run.", file=sys.stderr)
     if migration.speakers and options.output not in {"json", "yaml"}:
-        if not upgrades:
+        if not upgrades and not block:
             print(format_line(WITHOUT_HELM), file=sys.stderr)
         print(format_line(WHAT_IF), file=sys.stderr)
     if options.files:
@@ -137,10 +166,7 @@ def _plan(options: argparse.Namespace) -> int:
     return status
 
 
-def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace) -> Iterator[Upgrade]:
-    connection = cluster_flags(options)
-    if options.cluster:  # Helm has no such flag.
-        connection["--server"] = credentials(options).access.server
+def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace, connection: Mapping[str, str]) -> Iterator[Upgrade]:
     repository = options.image_repository
     for release in migration.releases:
         plain = upgrade(
@@ -150,9 +176,34 @@ def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace) -> I
             switches=migration.switches,
             connection=connection,
             nodes=migration.nodes,
+            platform=migration.platform,
+            strict=options.strict_network,
         )
         speakers = migration.frr_k8s_speakers(release)
         yield node_by_node(plain, speakers, connection) if speakers else plain
+
+
+def _switch_with_manifests(migration: Plan, options: argparse.Namespace, connection: Mapping[str, str]) -> Block | None:
+    """Return None with the sessions of frr-k8s, which must move node by node."""
+    if migration.applied is None or migration.with_frr_k8s:
+        return None
+    install = target.choose({}, migration.platform, strict=options.strict_network)
+    delivery = [] if options.image_repository else image_command(migration.nodes, connection)
+    return applied.switch(migration.applied, install, options.image_repository, delivery, connection)
+
+
+def _next_steps(begun: Unfinished, migration: Plan, documents: Sequence[Document], connection: Mapping[str, str]) -> Block:
+    """Offer no rollback where another tool runs Helm, or where one command would take BGP down."""
+    rollback: list[str] = []
+    revision = helm.last_of_metallb(documents)
+    is_rendered = "app.kubernetes.io/managed-by" in metadata_map(begun.daemon_set, "labels")
+    if revision:
+        rollback = [shell_text("{}", helm.rollback_to(revision, connection))]
+    elif not is_rendered:
+        rollback = applied.rollback(begun.daemon_set, migration.platform, connection)
+    if frr.has_frr_k8s_sessions([document.value for document in documents], begun.speakers):
+        rollback = []
+    return begun.block(image_command(migration.nodes, connection), rollback, connection)
 
 
 def _exit_status(migration: Plan, unread: Sequence[str]) -> int:
@@ -164,22 +215,33 @@ def _exit_status(migration: Plan, unread: Sequence[str]) -> int:
     return EXIT_OK
 
 
-def _print(migration: Plan, upgrades: Sequence[Upgrade], status: int) -> None:
+def _print(migration: Plan, status: int, *, is_migrated: bool) -> None:
     for section, steps in groupby(migration.steps, key=lambda step: step.section):
         print(f"{section.value}:")
         for step in steps:
             print(format_line(f"  {step}", "    "))
     if any(step.acceptable for step in migration.steps):
         print(HOW_TO_ACCEPT)
-    if status == EXIT_OK:
+    if status == EXIT_OK and is_migrated:
+        print(MIGRATED)
+    elif status == EXIT_OK:
         print(READY_WITH_NOTES if migration.steps else READY)
     elif status == EXIT_ERROR:
         print(INCOMPLETE)
-    for release in upgrades:
-        print(*(qualified(sanitize(line, LINE_MAX)) for line in release.lines()), sep="\n  ")
 
 
-def _data(migration: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], status: int) -> object:
+def _print_commands(migration: Plan, upgrades: Sequence[Upgrade], block: Block | None) -> None:
+    """Print no commands that another manager would undo, or for which the nodes would lack the image."""
+    open_steps = {step.name for step in migration.steps if step.acceptable}
+    waits_for_manifests = migration.applied and not block and not migration.with_frr_k8s
+    if waits_for_manifests or (upgrades and open_steps & {manager.STEP, REGISTRY_STEP}):
+        print(WITHHELD)
+        return
+    for commands in [block] if block else upgrades:
+        print(*(qualified(sanitize(line, LINE_MAX)) for line in commands.lines()), sep="\n  ")
+
+
+def _data(migration: Plan, upgrades: Sequence[Upgrade], block: Block | None, unread: Sequence[str], status: int) -> object:
     compared = []
     for speakers in migration.speakers:
         version = format_version(speakers.version) if speakers.version else None
@@ -192,7 +254,29 @@ def _data(migration: Plan, upgrades: Sequence[Upgrade], unread: Sequence[str], s
         ],
         "upgrades": [asdict(release) for release in upgrades],
         "unread": unread,
+        "block": asdict(block) if block else None,
     }
+
+
+def _save(options: argparse.Namespace) -> int:
+    file: Path = options.file
+    live = interruptible.run(replaced_objects(credentials(options)))
+    theirs = [document for document in live if reference(document).name != "status-reader"]
+    workloads = list(components(theirs))
+    runs_ours = any(workload.ours for workload in workloads)
+    has_begun = runs_ours or len(theirs) < len(live)  # kubectl creates that ServiceAccount before it overwrites a role.
+    if has_begun and file.exists():
+        print(f"Kept {file}, because the switch has begun.")
+        return EXIT_OK
+    if runs_ours or not workloads:
+        raise CommandError(f"nothing was saved: found no MetalLB from manifests in {DEFAULT_NAMESPACE}; check the context")
+    try:
+        file.touch(mode=0o600)  # A variable may hold the memberlist key.
+        file.write_text(as_yaml([applied.as_manifest(document) for document in theirs]), encoding="utf-8")
+    except OSError as error:
+        raise CommandError(f"cannot write {file}: {error.strerror}") from None
+    print(f"Saved {len(theirs)} objects of MetalLB in {file}.")
+    return EXIT_OK
 
 
 def _convert(options: argparse.Namespace) -> int:

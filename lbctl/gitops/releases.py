@@ -11,7 +11,7 @@ import gzip
 import json
 import re
 import zlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -70,6 +70,10 @@ class Release:
     objects: set[tuple[str, str]] = field(default_factory=set)
     """The kind and name of other objects that hold its values."""
     unread: list[str] = field(default_factory=list)
+    revision: int = 0
+    """Its number, if it was read from Helm's Secret."""
+    is_server_side: bool = False
+    """Whether Helm 4 has applied that revision on the server."""
 
     @property
     def migrated(self) -> bool:
@@ -159,7 +163,7 @@ def _declared(document: Document, documents: Sequence[Document]) -> Iterator[Rel
         case "helm.cattle.io", "HelmChart":
             yield _k3s(document, documents)
         case "", "Secret" if value.get("type") == "helm.sh/release.v1":
-            yield from _stored(document)
+            yield from stored_in(document)
         case _:
             yield from _kustomize(document)
             yield from _helmfile(document)
@@ -320,8 +324,8 @@ def _with_layers(release: Release, layers: Sequence[Any]) -> Release:
     return release
 
 
-def _stored(secret: Document) -> Iterator[Release]:
-    """Yield the release that Helm has stored in a Secret."""
+def stored_in(secret: Document, statuses: Container[str] = ("deployed",)) -> Iterator[Release]:
+    """Yield the revision of a release that Helm has stored in a Secret, if it has one of these statuses."""
     try:
         helm_encoded = base64.b64decode(at(secret.value, "data.release", ""))  # Kubernetes encodes it a second time.
         compressed = base64.b64decode(helm_encoded)
@@ -331,7 +335,9 @@ def _stored(secret: Document) -> Iterator[Release]:
     release = Release(Document(secret.file, None), Tool.HELM, at(stored, "name", ""), at(stored, "namespace", ""))
     _use_chart(release, at(stored, "chart.metadata", dict[str, Any]()), at(stored, "chart.values", dict[str, Any]()))
     release.add(at(stored, "config", dict[str, Any]()))
-    if at(stored, "info.status", "") == "deployed":
+    release.revision = at(stored, "version", 0)
+    release.is_server_side = at(stored, "apply_method", "") == "ssa"
+    if at(stored, "info.status", "") in statuses:
         yield release
 
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import contextlib
+import re
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from config.kinds import GROUP, KINDS
 from lbctl.documents.trees import at, metadata_map, objects_at, reference
@@ -12,7 +16,7 @@ from lbctl.gitops.repository import sources
 from lbctl.migrate.differences import needs_services
 from lbctl.migrate.helm import FLUX_NAMESPACE, RELEASE_NAME, WEBHOOK_SECRET
 from lbctl.migrate.installed import FRR_K8S, NATIVE, components
-from lbctl.options import RETRY_FOR_S
+from lbctl.options import DEFAULT_NAMESPACE, RETRY_FOR_S
 from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, NotFound
@@ -24,6 +28,7 @@ from metallb_py.kube.resources import (
     EVENTS,
     NAMESPACES,
     NODES,
+    PODS,
     SECRETS,
     SERVICES,
     Resource,
@@ -39,6 +44,35 @@ QUOTAS: Final = Resource("", "v1", "resourcequotas", "ResourceQuota", RawObject)
 PROMETHEUS_RULES: Final = Resource("monitoring.coreos.com", "v1", "prometheusrules", "PrometheusRule", RawObject)
 HELM_RELEASES: Final = Resource("helm.toolkit.fluxcd.io", "v2", "helmreleases", "HelmRelease", RawObject)
 APPLICATIONS: Final = Resource("argoproj.io", "v1alpha1", "applications", "Application", RawObject)
+HELM_CHARTS: Final = Resource("helm.cattle.io", "v1", "helmcharts", "HelmChart", RawObject)
+_RBAC: Final = "rbac.authorization.k8s.io"
+_ROLES: Final = ("controller", "pod-lister")
+_CLUSTER_ROLES: Final = (f"{DEFAULT_NAMESPACE}:controller", f"{DEFAULT_NAMESPACE}:speaker")
+_CRDS: Final = Resource(
+    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", RawObject, namespaced=False
+)
+_WEBHOOKS: Final = Resource(
+    "admissionregistration.k8s.io",
+    "v1",
+    "validatingwebhookconfigurations",
+    "ValidatingWebhookConfiguration",
+    RawObject,
+    namespaced=False,
+)
+_REPLACED: Final[tuple[tuple[Resource[Any], Sequence[str]], ...]] = (
+    (_CRDS, [f"{resource_of(name).plural}.{GROUP}" for name in KINDS]),
+    (Resource("", "v1", "serviceaccounts", "ServiceAccount", RawObject), ["controller", "speaker", "status-reader"]),
+    (Resource(_RBAC, "v1", "roles", "Role", RawObject), _ROLES),
+    (Resource(_RBAC, "v1", "rolebindings", "RoleBinding", RawObject), _ROLES),
+    (Resource(_RBAC, "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False), _CLUSTER_ROLES),
+    (Resource(_RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding", RawObject, namespaced=False), _CLUSTER_ROLES),
+    (CONFIG_MAPS, ["metallb-excludel2", "frr-startup"]),
+    (SERVICES, ["metallb-webhook-service"]),
+    (DEPLOYMENTS, ["controller"]),
+    (DAEMON_SETS, ["speaker"]),
+    (_WEBHOOKS, ["metallb-webhook-configuration"]),
+)
+"""What a switch with manifests/ overwrites or lets the user delete, in the order in which it can be applied."""
 
 
 class _Reader:
@@ -73,11 +107,13 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
         ours: list[Resource[Any]] = [resource_of(name) for name in KINDS if name not in REPORTS]
         for resource in (*ours, DAEMON_SETS, DEPLOYMENTS, CONFIG_MAPS):
             collected += await reader.list(resource, namespace)
+        nodes = await reader.list(NODES, None)
         for workload in list(collected):  # A copy, because the loop adds to it.
             for component in components([workload]):
                 if component.name != "speaker":
                     continue
                 collected += await _release(reader, workload)
+                collected += await _helm_charts(reader, workload, nodes)
                 if component.bgp_mode == FRR_K8S:
                     collected += await reader.list(FRR_CONFIGURATIONS, namespace)
                 if component.bgp_mode != NATIVE and not component.ours:
@@ -85,7 +121,8 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
                 if needs_services(component) and not component.ours:
                     collected += await reader.list(SERVICES, None)
         collected += await reader.list(SECRETS, namespace, optional=True, field_selector=f"metadata.name={WEBHOOK_SECRET}")
-        collected += await reader.list(NODES, None)
+        collected += nodes
+        collected += await _pods(client, namespace)
         collected += await reader.list(NAMESPACES, None)
         collected += await reader.list(EVENTS, None, field_selector="reason=announceFailed")
         collected += await reader.list(ADDRESS_POOLS, namespace, optional=True)
@@ -95,6 +132,50 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
     finally:
         await client.close()
     return collected, list(dict.fromkeys(reader.forbidden))
+
+
+async def replaced_objects(credentials: Credentials) -> Objects:
+    """Return the objects that a switch with manifests replaces, as far as they exist.
+
+    Raises:
+        KubeError: one cannot be read.
+    """
+    client = await KubeClient.connect(credentials, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
+    collected = Objects()
+    try:
+        for resource, names in _REPLACED:
+            for name in names:
+                with contextlib.suppress(NotFound):
+                    raw = await client.get(resource.raw(), name, DEFAULT_NAMESPACE if resource.namespaced else None)
+                    collected.append(raw.document)
+    finally:
+        await client.close()
+    return collected
+
+
+async def _pods(client: KubeClient, namespace: str) -> Objects:
+    """Return the Pods of a namespace, and the names and images of all others; none without the permission."""
+
+    def reduced(pod: RawObject) -> RawObject:
+        if pod.metadata.namespace == namespace:
+            return pod
+        images = [{"image": container.get("image")} for container in objects_at(pod.document, "spec.containers")]
+        return replace(pod, document={"metadata": {"name": pod.metadata.name}, "spec": {"containers": images}})
+
+    try:
+        listing = await client.list_all(PODS.raw().reduced(reduced))
+    except Forbidden:
+        return []
+    return [{**pod.document, "kind": "Pod"} for pod in listing.items]
+
+
+async def _helm_charts(reader: _Reader, speakers: Mapping[str, Any], nodes: Objects) -> Objects:
+    """Return the HelmCharts with the name of the speakers' release. Only k3s and RKE2 are expected to have the kind."""
+    name = metadata_map(speakers, "annotations").get(RELEASE_NAME)
+    if not name:
+        return []
+    is_expected = any(re.search(r"\+(k3s|rke2)", at(node, "status.nodeInfo.kubeletVersion", "")) for node in nodes)
+    return await reader.list(HELM_CHARTS, None, optional=not is_expected, field_selector=f"metadata.name={name}")
 
 
 async def _password_secrets(reader: _Reader, resources: Objects) -> Objects:
@@ -122,8 +203,8 @@ async def _release(reader: _Reader, speakers: Mapping[str, Any]) -> Objects:
                 )
         return releases + values
     if name := metadata_map(speakers, "annotations").get(RELEASE_NAME):
-        deployed = f"owner=helm,status=deployed,name={name}"
-        return await reader.list(SECRETS, reference(speakers).namespace, label_selector=deployed)
+        applied = f"owner=helm,status in (deployed,superseded),name={name}"
+        return await reader.list(SECRETS, reference(speakers).namespace, label_selector=applied)
     if name := labels.get("app.kubernetes.io/instance"):
         applications = await reader.list(APPLICATIONS, None, optional=True)
         return [application for application in applications if name in _instance_names(application)]

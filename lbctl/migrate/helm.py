@@ -8,15 +8,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from config.model import ObjectRef
+from lbctl import platforms
 from lbctl.documents import Document
 from lbctl.documents.trees import at, metadata_map, reference
-from lbctl.gitops.releases import OUR_CHART, Release, Tool, find
-from lbctl.migrate import target
+from lbctl.gitops.releases import OUR_CHART, Release, Tool, find, stored_in
+from lbctl.migrate import block, manager, target
 from lbctl.migrate.frr_k8s import Handover
 from lbctl.migrate.installed import FRR, FRR_K8S, NATIVE, Component, Version, components, parse_version
 from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
 from lbctl.output.shell import as_operand, pasteable, shell_text
+from lbctl.platforms import Platform
 
 CHART: Final = f"charts/{OUR_CHART}"
 INSTALL_GUIDE: Final = "docs/how-to/helm.md"
@@ -28,8 +30,7 @@ FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
 WEBHOOK_SECRET: Final = "metallb-webhook-cert"  # noqa: S105 - Only its name.
 WEBHOOK_SECRET_SINCE: Final = (0, 14, 4)
 """The first version of MetalLB's chart with a Secret of that name."""
-NODES_SHOWN: Final = 12
-"""The most nodes that a command names."""
+KEEP_CRDS: Final = "crds.keep"
 FRR_BY_DEFAULT: Final = (0, 13, 10)
 FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
@@ -38,10 +39,25 @@ FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 def releases(documents: Sequence[Document]) -> list[Release]:
     """Return the releases among the documents, or else the one that the labels of the speakers reveal."""
     declared = find(documents)
+    if any(release.revision for release in declared):  # Helm's Secret and a HelmChart then describe the same release.
+        declared = [_with_helm_chart(release, documents) for release in declared if release.tool is not Tool.K3S]
     if any(release.tool is not Tool.UNKNOWN for release in declared):
         return declared
     revealed = [release for document in documents for release in _from_labels(document)]
     return declared + revealed
+
+
+def _with_helm_chart(release: Release, documents: Sequence[Document]) -> Release:
+    helm_chart = manager.helm_chart_of(release, [document.value for document in documents])
+    return release if helm_chart is None else replace(release, tool=Tool.K3S, source=Document("", helm_chart))
+
+
+def last_of_metallb(documents: Sequence[Document]) -> Release | None:
+    """Return the newest revision with MetalLB's chart that Helm has applied in full."""
+    secrets = [document for document in documents if reference(document.value).kind == "Secret"]
+    revisions = [release for secret in secrets for release in stored_in(secret, ("deployed", "superseded"))]
+    theirs = [release for release in revisions if not release.migrated]
+    return max(theirs, key=lambda release: release.revision, default=None)
 
 
 def _from_labels(document: Document) -> Iterator[Release]:
@@ -125,6 +141,7 @@ class Upgrade:
     """How to upgrade a release. `values` are those to add. The commands are empty if another tool runs Helm.
 
     With frr-k8s, the commands alone interrupt BGP. `steps` and `rollback_steps` then have the shell lines to run instead.
+    A release of a HelmChart has `steps` in place of its `command`.
 
     `image_command` puts the image on the nodes, unless a registry has it. `strict_command` and `basic_command` can each replace
     `command`; one that would change nothing is empty.
@@ -148,21 +165,26 @@ class Upgrade:
         """Yield a heading, and lines to paste into a shell."""
         where = f" ({self.file})" if self.file else ""
         yield f"Upgrade of release {self.namespace}/{self.name}{where}:"
-        if self.image_command:
-            yield f"# First copy the image to the nodes, by their SSH names: {shell_text('{}', list(self.image_command))}"
+        runs_helm = bool(self.command or self.rollback)
+        delivery = [shell_text("{}", list(self.image_command))] if self.image_command else []
+        if not runs_helm:
+            yield from (f"# First copy the image to the nodes, by their SSH names: {line}" for line in delivery)
         yield from (f"# {note}" for note in self.notes)
-        if not self.command:
+        if not runs_helm:
             yield from (f"# Add the value {key}: {_text(value)}" for key, value in self.values.items())
             yield f"# See {GUIDE}#helm"
         for case, command in (("In a strict network", self.strict_command), ("For the basic install", self.basic_command)):
             if command:
                 yield f"# {case}, replace the helm upgrade below with: {shell_text('{}', list(command))}"
-        if self.steps:
+        if runs_helm:
+            steps = self.steps or [shell_text("{}", self.command)]
+            yield from block.chained([*delivery, *steps])
+        else:
             yield from self.steps
+        if self.rollback_steps:
             yield "# Rollback: without these steps, BGP can be down on all nodes until frr-k8s has started."
             yield from (f"#   {line}" for line in self.rollback_steps)
-        elif self.command:
-            yield shell_text("{}", self.command)
+        elif self.rollback:
             yield f"# Rollback: {shell_text('{}', self.rollback)}"
 
 
@@ -174,12 +196,16 @@ def upgrade(
     switches: Sequence[str],
     connection: Mapping[str, str],
     nodes: Sequence[Mapping[str, Any]] = (),
+    platform: Platform | None = None,
+    strict: bool = False,
 ) -> Upgrade:
     """Return how to upgrade a release. `switches` are values to turn on, and `connection` lbctl's flags for the cluster."""
     name = release.name or "metallb"
     namespace = release.namespace or namespace
-    install = target.choose(release.values, nodes)
-    basic: dict[str, str | bool] = {}
+    install = target.choose(release.values, platform or platforms.judge(nodes, None), strict=strict)
+    basic: dict[str, str | bool] = {KEEP_CRDS: True}  # So that no later uninstall deletes the pools.
+    if strict:
+        basic[target.STRICT_NETWORK] = True
     if _renders_offline(release):
         basic["naming"] = "metallb"
     basic.update(dict.fromkeys(switches, True))
@@ -195,9 +221,9 @@ def upgrade(
     has_registry = bool(repository or at(release.values, "image.repository", ""))
     notes = [*_notes(release, has_registry=has_registry), *install.notes()]
     values = {_key(release, key): value for key, value in wanted.items()}
-    image_command = [] if has_registry else _image_command(nodes, connection)
+    image_command = [] if has_registry else block.image_command(nodes, connection)
     plain = Upgrade(name, namespace, release.tool, release.source.file, values, notes, [], [], image_command=image_command)
-    if release.tool is not Tool.HELM:
+    if not _runs_helm(release):
         return replace(plain, notes=[*notes, *_other_forms(release, install)])
 
     # Without --wait, which fails the release while a node is down.
@@ -209,27 +235,32 @@ def upgrade(
             words += ["--set", f"{_key(release, key)}={_text(value)}"]
         return words + common
 
-    return replace(
+    by_hand = replace(
         plain,
         command=command(wanted),
-        rollback=["helm", "rollback", name, *common],
+        rollback=rollback_to(replace(release, name=name, namespace=namespace), connection),
         strict_command=[] if install.is_strict else command(wanted | {target.STRICT_NETWORK: True}),
         basic_command=command(basic) if install.is_recommended else [],
     )
+    if release.tool is Tool.HELM:
+        return by_hand
+    disown = ["kubectl", *words_for("kubectl", connection), *manager.disown(release)]
+    return replace(by_hand, command=[], steps=[shell_text("{}", disown), shell_text("{}", by_hand.command)])
 
 
-def _image_command(nodes: Sequence[Mapping[str, Any]], connection: Mapping[str, str]) -> list[str]:
-    """Return the command that delivers the image under the name that the chart uses by default."""
-    linux_nodes = [node for node in nodes if at(node, "status.nodeInfo.operatingSystem", "linux") == "linux"]
-    names = [reference(node).name for node in linux_nodes]
-    if not names or len(names) > NODES_SHOWN:
-        names = ["NODE1", "NODE2", "..."]
-    variables = {"NODES": " ".join(names), "CONTEXT": connection.get("--context"), "KUBECONFIG": connection.get("--kubeconfig")}
-    words = ["make", "deploy", "IMAGE_ONLY=1"]
-    for variable, value in variables.items():
-        if value:
-            words.append(f"{variable}={value.replace('$', '$$')}")  # make itself expands a single dollar sign.
-    return words
+def rollback_to(release: Release, connection: Mapping[str, str]) -> list[str]:
+    """Return the command that restores a revision. With its number, a second attempt leads to the same one."""
+    words = ["helm", "rollback", release.name]
+    if release.revision:
+        words.append(str(release.revision))
+    if release.is_server_side:  # MetalLB 0.14's chart sets a caBundle that a controller has taken over since.
+        words.append("--force-conflicts")
+    return [*words, "--namespace", release.namespace, *words_for("helm", connection)]
+
+
+def _runs_helm(release: Release) -> bool:
+    """Return whether the user runs Helm. A HelmChart's release is an ordinary one, once it has been taken away from that."""
+    return release.tool is Tool.HELM or (release.tool is Tool.K3S and bool(release.revision))
 
 
 def _other_forms(release: Release, install: target.Target) -> Iterator[str]:
@@ -243,10 +274,10 @@ def _other_forms(release: Release, install: target.Target) -> Iterator[str]:
 def node_by_node(plain: Upgrade, speakers: Component, connection: Mapping[str, str]) -> Upgrade:
     """Return the upgrade with the steps that take over the BGP sessions of these speakers' frr-k8s."""
     flags = words_for("kubectl", connection)
-    handover = Handover(plain.name, plain.namespace, plain.tool, speakers.external_frr_k8s, flags)
-    command = (
-        shell_text("{}", plain.command) or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
-    )
+    tool = Tool.HELM if plain.rollback else plain.tool
+    handover = Handover(plain.name, plain.namespace, tool, speakers.external_frr_k8s, flags)
+    command = shell_text("{}", plain.command) or " && ".join(plain.steps)
+    command = command or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
     rollback = shell_text("{}", plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
     return replace(plain, steps=list(handover.forwards(command)), rollback_steps=list(handover.backwards(rollback)))
 
@@ -277,8 +308,15 @@ def _notes(release: Release, *, has_registry: bool) -> Iterator[str]:
         yield "The namespace is assumed, because these files do not set it. To change it, pass --namespace."
     if release.subchart:
         yield f"In your Chart.yaml, replace the dependency metallb with name: {OUR_CHART}, alias: {release.subchart}."
-    elif release.tool is not Tool.HELM:
+    elif not _runs_helm(release):
         yield (
             f"Managed by {release.tool}: publish the chart ({INSTALL_GUIDE}) and point the release at it. "
             "Keep its name and values."
         )
+    if release.tool is Tool.K3S and release.revision:
+        yield "The annotation stops the Helm controller for this release. If a file defines the HelmChart, add it there too."
+        yield "It stays after a rollback. Remove it only when helm status shows MetalLB as deployed."
+    elif release.tool is Tool.K3S:
+        yield "First set failurePolicy: abort in the HelmChart, or a failed upgrade uninstalls the release, with your pools."
+    elif release.tool is Tool.HELM and not release.revision:
+        yield "Look up the current revision with helm history, and add its number to the rollback."

@@ -8,7 +8,7 @@ differently may both announce an IP, or draw all traffic to one node.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import product
 from typing import Any, Final
 
@@ -19,21 +19,25 @@ from config.kinds.l2_advertisement import L2Advertisement
 from config.model import NodeName, ObjectRef
 from config.problem import Problem, Severity
 from config.rules import HOST_BITS
+from lbctl import platforms
 from lbctl.documents import NO_OBJECT_REF, Document, placeholders
 from lbctl.documents.trees import at, is_well_formed, objects_at, reference
 from lbctl.gitops import limits, values
 from lbctl.gitops.releases import Release, Tool, namespaces
 from lbctl.gitops.repository import UNREAD, is_configuration
 from lbctl.gitops.units import Unit, compile_units
-from lbctl.migrate import differences, frr, helm, legacy_metallb, manifests
+from lbctl.migrate import differences, frr, helm, legacy_metallb, manager, manifests, unfinished
 from lbctl.migrate.affected import Installation
 from lbctl.migrate.installed import Component, Version, components
 from lbctl.migrate.rejections import find_rejections
 from lbctl.migrate.steps import GUIDE, Section, Step, step
+from lbctl.migrate.unfinished import Unfinished
 from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.shell import pasteable
+from lbctl.platforms import Platform
 
 Object = Mapping[str, Any]
+REGISTRY_STEP: Final = "registry"
 PATTERN: Final = frozenset("*?[")
 TOLERATED_TAINTS: Final = frozenset({"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"})
 
@@ -46,6 +50,7 @@ class Stated:
     version: Version | None = None
     bgp_mode: str = ""
     accepted: frozenset[str] = frozenset()
+    repository: str = ""
 
 
 NOTHING_STATED: Final = Stated()
@@ -62,6 +67,10 @@ class Plan:
     with_frr_k8s: list[tuple[Component, Release | None]]
     """The speakers whose BGP sessions frr-k8s holds, each with its release."""
     nodes: Sequence[Object] = ()
+    platform: Platform = field(default_factory=Platform)
+    applied: Object | None = None
+    """MetalLB's DaemonSet, if it runs in the cluster without a Helm release, where manifests/ would replace it."""
+    unfinished: Unfinished | None = None
 
     def frr_k8s_speakers(self, release: Release) -> Component | None:
         """Return the speakers of a release, if frr-k8s holds their BGP sessions."""
@@ -87,9 +96,20 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
         steps += _comparison_steps(objects, units, speakers, release)
         losses += frr.losses(objects, speakers, by_helm=bool(pending))
     steps += losses
-    if everything:  # In files, no object has Helm's annotations.
+    nodes = [document for document in objects if document.get("kind") == "Node"]
+    platform = platforms.judge(nodes, _pod_images(objects))
+    begun = None
+    running = None
+    if everything:  # In files, no object has Helm's annotations, or shows who has applied it.
+        begun = unfinished.find(objects)
+        running = next(filter(_is_metallbs_speaker, objects), None)
         for release in pending:
             steps += helm.leftover_secret(objects, release)
+        steps += manager.outdated_helm_charts(releases)
+    if running:
+        steps += _delivery_steps(running, pending, platform, stated)
+    if begun:
+        steps.append(begun.step())
 
     is_installed = releases or any(_operator(objects)) or any(components(objects))
     is_configured = any(map(is_configuration, objects))
@@ -104,8 +124,34 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
     section_order = list(Section)
     steps.sort(key=lambda entry: section_order.index(entry.section))
     with_frr_k8s = [(speakers, release) for speakers, release in compared if frr.has_frr_k8s_sessions(objects, speakers)]
-    nodes = [document for document in objects if document.get("kind") == "Node"]
-    return Plan(steps, [speakers for speakers, _ in compared], pending, switches, with_frr_k8s, nodes)
+    has_our_names = reference(running) == ObjectRef("DaemonSet", DEFAULT_NAMESPACE, "speaker")
+    applied = running if has_our_names and not pending else None
+    return Plan(steps, [speakers for speakers, _ in compared], pending, switches, with_frr_k8s, nodes, platform, applied, begun)
+
+
+def _is_metallbs_speaker(document: Object) -> bool:
+    return any(component.name == "speaker" and not component.ours for component in components([document]))
+
+
+def _pod_images(objects: Sequence[Object]) -> platforms.PodImages | None:
+    """Return None if there is no Pod. A cluster has those of MetalLB, so they were not read."""
+    pods = []
+    for pod in objects:
+        if pod.get("kind") == "Pod":
+            images = [at(container, "image", "") for container in objects_at(pod, "spec.containers")]
+            pods.append((reference(pod).name, images))
+    return pods or None
+
+
+def _delivery_steps(speakers: Object, pending: Sequence[Release], platform: Platform, stated: Stated) -> Iterator[Step]:
+    """Yield what would undo the plan's commands, or keep the image from the nodes."""
+    if all(release.tool is Tool.HELM for release in pending):
+        yield from manager.steps(speakers, platform, by_helm=bool(pending))
+    has_registry = stated.repository or any(at(release.values, "image.repository", "") for release in pending)
+    if platform.distribution.needs_registry and not has_registry:
+        text = f"on {platform.distribution}, the nodes can get the new image only from a registry"
+        remedy = "run `make deploy IMAGE_ONLY=1 REGISTRY=HOST`, and pass --image-repository HOST/metallb-py"
+        yield step(Section.PREREQUISITE, reference(speakers), "", text, remedy, name=REGISTRY_STEP)
 
 
 def _speakers(

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
 from lbctl.documents.trees import at
+from lbctl.platforms import Platform
 
 RECOMMENDED: Final = "recommended.enabled"
 STRICT_NETWORK: Final = "strictNetwork.enabled"
-KUBERNETES_MIN: Final = (1, 30)
-"""The first version with ValidatingAdmissionPolicy, without which the chart rejects fast failover."""
+WITHOUT_KUBE_PROXY: Final = "docs/networks/cni.md#without-kube-proxy"
 PERMISSIONS: Final = (
     "Speakers get NET_ADMIN, may read any Pod and set it to not ready, and may list Ingresses and HTTPRoutes "
     "(SECURITY.md#what-the-options-add)."
 )
-_KUBELET_VERSION: Final = re.compile(r"v(\d{1,4})\.(\d{1,4})\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +25,8 @@ class Target:
     obstacle: str
     """Why it is only the basic install; empty if it is the recommended one."""
     is_strict: bool
-    """Whether the values already have the setting for a strict network."""
-    is_version_known: bool
+    """Whether the values or the user ask for the setting for a strict network."""
+    platform: Platform
 
     @property
     def is_recommended(self) -> bool:
@@ -38,8 +36,12 @@ class Target:
     def notes(self) -> Iterator[str]:
         """Yield what the user must know before the upgrade."""
         if self.is_recommended:
-            needs = "" if self.is_version_known else ", which needs Kubernetes 1.30"
+            needs = "" if self.platform.kubernetes else ", which needs Kubernetes 1.30"
             yield f"This gives the recommended install{needs}. {PERMISSIONS}"
+            if self.platform.no_steering:
+                yield f"Only fast failover will work, because {self.platform.no_steering} ({WITHOUT_KUBE_PROXY})."
+            if self.platform.may_have_old_cilium:
+                yield f"Not checked: if Cilium 1.18 or older replaces kube-proxy, use the basic install ({WITHOUT_KUBE_PROXY})."
         else:
             yield f"This gives the basic install, whose outages are about as long as MetalLB's, because {self.obstacle}."
         if not self.is_strict:
@@ -50,30 +52,19 @@ class Target:
             )
 
 
-def choose(values: Mapping[str, Any], nodes: Iterable[Mapping[str, Any]]) -> Target:
-    """Return the best install for a release's values, and for the cluster of these Nodes. Files usually have none."""
-    kubernetes = _newest_kubelet(nodes)
-    is_strict = at(values, STRICT_NETWORK, default=False)
-    return Target(_obstacle(values, kubernetes), is_strict, is_version_known=kubernetes is not None)
+def choose(values: Mapping[str, Any], platform: Platform, *, strict: bool = False) -> Target:
+    """Return the best install for a release's values on a platform. `strict` asks for the form for a strict network."""
+    is_strict = strict or at(values, STRICT_NETWORK, default=False)
+    return Target(_obstacle(values, platform), is_strict, platform)
 
 
-def _obstacle(values: Mapping[str, Any], kubernetes: tuple[int, int] | None) -> str:
+def _obstacle(values: Mapping[str, Any], platform: Platform) -> str:
     if not at(values, RECOMMENDED, default=True):
         return f"your values set {RECOMMENDED} to false"
-    if kubernetes is not None and kubernetes < KUBERNETES_MIN:
-        return f"the recommended one needs Kubernetes 1.30, and the nodes run {kubernetes[0]}.{kubernetes[1]}"
+    if platform.obstacle:
+        return platform.obstacle
     if not at(values, "speaker.memberlist.enabled", default=True):
         return "the recommended one needs memberlist, and your values set speaker.memberlist.enabled to false"
     if at(values, "speaker.wanConfig", default=False):
         return "speaker.wanConfig in your values turns fast failover off"
     return ""
-
-
-def _newest_kubelet(nodes: Iterable[Mapping[str, Any]]) -> tuple[int, int] | None:
-    """Return the version that the API server has at least, because no kubelet may be newer than it."""
-    versions = []
-    for node in nodes:
-        parts = _KUBELET_VERSION.match(at(node, "status.nodeInfo.kubeletVersion", ""))
-        if parts:
-            versions.append((int(parts[1]), int(parts[2])))
-    return max(versions, default=None)

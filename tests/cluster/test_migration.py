@@ -1,6 +1,6 @@
 """A MetalLB user follows `lbctl migrate plan` without a registry. `-s` shows what the clients lose.
 
-MetalLB's own programs run in a chart that stands in for theirs. Each node announces one Service of each traffic policy.
+MetalLB's own programs run in a stand-in for their chart or manifest. Each node announces one Service of each traffic policy.
 """
 
 # ruff: noqa: T201
@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
+import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,8 +31,10 @@ from lab.waiting import wait_for
 from tests.cluster.clones import add_ssh, clone_for, external_ips, next_build, release_values
 from tests.cluster.services import DUAL_STACK_POOL, resolve, unbroken_connections
 from tests.cluster.speakers import logs, marked
+from tests.support.installs import metallb_manifest
 from tests.support.installs.clone import FAILED, Clone
 from tests.support.installs.metallb_chart import stand_in
+from tests.support.installs.switching import HELM_CHART, block_in, controller_runs_jobs, helm_chart, helm_chart_crd, rollback_in
 from tests.support.marks import long
 from tests.support.programs import METALLB, NEWEST_METALLB
 from tools.deploy.trial import nodes_running
@@ -52,14 +55,28 @@ METALLBS_DETECTION_S = 10
 METALLB_IMAGE = "localhost/metallb:bench"
 
 
+def install_chart(cluster: Cluster, folder: Path) -> None:
+    """k3s's Helm controller runs the same, whenever it repeats its job."""
+    values = f"--set=fullnameOverride=metallb,standInImage={METALLB_IMAGE}"
+    cluster.helm("upgrade", "--install", "metallb", stand_in(folder), f"--namespace={NAMESPACE}", "--create-namespace", values)
+
+
 @pytest.fixture
-def ips(shared_cluster, empty_cluster: Cluster, tmp_path: Path) -> dict[str, str]:
+def installer() -> str:
+    return "helm"
+
+
+@pytest.fixture
+def ips(shared_cluster, empty_cluster: Cluster, installer: str, tmp_path: Path) -> dict[str, str]:
     """MetalLB announces these Services."""
     cluster = empty_cluster
     shared_cluster.require_admission_policies()
     assert load_metallb(cluster, METALLB.both(NEWEST_METALLB)) == METALLB_IMAGE
-    values = f"--set=fullnameOverride=metallb,standInImage={METALLB_IMAGE}"
-    cluster.helm("install", "metallb", stand_in(tmp_path), f"--namespace={NAMESPACE}", "--create-namespace", values)
+    if installer == "helm":
+        install_chart(cluster, tmp_path)
+    else:
+        (tmp_path / "metallb-native.yaml").write_text(metallb_manifest.manifest(METALLB_IMAGE))
+        cluster.kubectl("apply", f"--filename={tmp_path}/metallb-native.yaml")
     cluster.wait_installed()
     cluster.deploy_web()
     cluster.apply(DUAL_STACK_POOL)
@@ -113,14 +130,20 @@ def cold_arp_cache(cluster: Cluster) -> Iterator[None]:
             flusher.kill()
 
 
-def printed_plan(cluster: Cluster) -> tuple[str, str, str]:
-    """Return the variables for `make deploy`, the upgrade and the rollback."""
-    plan = cluster.lbctl("migrate", "plan", f"--metallb-version={NEWEST_METALLB}")
-    print(plan.stdout, plan.stderr)
-    assert plan.returncode == 0
-    patterns = (r"make deploy (.*)", r"(?m)^  (helm upgrade .*)", r"Rollback: (.*)")
-    variables, upgrade, rollback = (re.search(pattern, plan.stdout)[1] for pattern in patterns)
-    return variables, upgrade, rollback
+@pytest.fixture
+def clone(empty_cluster: Cluster, tmp_path: Path) -> Clone:
+    """The user's shell has lbctl, and its `make` is set up. No node has our image yet."""
+    clone = clone_for(empty_cluster, tmp_path / "clone")
+    clone.add_program("make", f'exec {shutil.which("make")} --assume-old=set-up-python "$@" BUILDER=docker')
+    clone.add_program("lbctl", f'exec {sys.executable} -m lbctl "$@"')
+    next_build(clone, images.current(), {})
+    for node in empty_cluster.nodes:
+        empty_cluster.hosts[node].shell(f"ctr -n k8s.io images remove {product().image}")
+    return clone
+
+
+def printed_plan(clone: Clone, flags: str = "") -> str:
+    return clone.shell(f"lbctl migrate plan --metallb-version={NEWEST_METALLB} {flags} 2>/dev/null")
 
 
 def pod_images(cluster: Cluster) -> set[str]:
@@ -131,7 +154,7 @@ def pod_images(cluster: Cluster) -> set[str]:
 def roll_out(cluster: Cluster, clone: Clone, command: str, image: str) -> None:
     clone.shell(command)
     cluster.wait_installed()
-    assert pod_images(cluster) == {image}
+    wait_for(lambda: pod_images(cluster) == {image}, "the last old Pod to end")
 
 
 def replace_speaker(cluster: Cluster, node: str) -> None:
@@ -146,34 +169,33 @@ def fails_over_fast(cluster: Cluster, node: str, names: list[str]) -> bool:
     return all(predicted_s.get(name) == POWER_CUT_MAX_S for name in names)
 
 
+def configuration(cluster: Cluster) -> dict[str, object]:
+    resources = cluster.get("ipaddresspools,l2advertisements", "-n", NAMESPACE)["items"]
+    return {resource["metadata"]["uid"]: resource["spec"] for resource in resources}
+
+
 def users_state(cluster: Cluster) -> dict[str, object]:
     """Return what no installation may lose."""
-    configuration = cluster.get("ipaddresspools,l2advertisements", "-n", NAMESPACE)["items"]
-    return {
-        "ips": external_ips(cluster),
-        "configuration": {resource["metadata"]["uid"]: resource["spec"] for resource in configuration},
-        "values": release_values(cluster),
-    }
+    return {"ips": external_ips(cluster), "configuration": configuration(cluster), "values": release_values(cluster)}
 
 
-def test_one_upgrade_gives_the_recommended_install_and_later_runs_lose_nothing(
-    empty_cluster: Cluster, ips: dict[str, str], tmp_path: Path
+def speaker_flags(cluster: Cluster) -> set[str]:
+    (daemon_set,) = cluster.get("daemonsets", "-n", NAMESPACE)["items"]
+    return set(daemon_set["spec"]["template"]["spec"]["containers"][0]["args"])
+
+
+@pytest.mark.parametrize("installer", ["manifests", "helm"])
+def test_the_pasted_plan_switches_and_rolls_back_without_loss(
+    empty_cluster: Cluster, ips: dict[str, str], clone: Clone
 ) -> None:
     """One test, because each step needs the cluster that the last one has left."""
     cluster = empty_cluster
     ours = product().image
-    clone = clone_for(cluster, tmp_path / "clone")
-    build = images.current()
-    next_build(clone, build, {})
-    for node in cluster.nodes:
-        cluster.hosts[node].shell(f"ctr -n k8s.io images remove {ours}")
     assigned = external_ips(cluster)
 
-    assert "migrate plan" in clone.deploy(USUAL, FAILED)
-    variables, upgrade, rollback = printed_plan(cluster)
-    clone.deploy(f"{variables} BUILDER=docker")
+    plan = printed_plan(clone)
     with losses(cluster, ips, "migration") as migration:
-        roll_out(cluster, clone, upgrade, ours)
+        roll_out(cluster, clone, block_in(plan), ours)
     assert external_ips(cluster) == assigned
 
     wait_for(lambda: fails_over_fast(cluster, "n2", ["cluster-n2", "local-n2"]), "fast failure detection")
@@ -188,17 +210,59 @@ def test_one_upgrade_gives_the_recommended_install_and_later_runs_lose_nothing(
     add_ssh(clone, cluster)
 
     with losses(cluster, ips, "rollback") as rolling_back:
-        roll_out(cluster, clone, rollback, METALLB_IMAGE)
+        roll_out(cluster, clone, rollback_in(plan), METALLB_IMAGE)
     assert marked(cluster) == []
+    assert "fast-failover" not in cluster.kubectl("get", "clusterrolebindings")
     wait_for_usual_nodes(cluster, ips)
 
-    _, upgrade, _ = printed_plan(cluster)
-    with losses(cluster, ips, "second migration, with a cold ARP cache") as second_migration, cold_arp_cache(cluster):
-        roll_out(cluster, clone, upgrade, ours)
+    plan = printed_plan(clone, "--strict-network")
+    with losses(cluster, ips, "migration in the strict form") as strict_migration:
+        roll_out(cluster, clone, block_in(plan), ours)
+    assert {"--strict-network", "--fast-failover"} <= speaker_flags(cluster)
     assert external_ips(cluster) == assigned
 
+    clone.shell(rollback_in(plan))  # The shared cluster's reset does not know the components' objects.
+    for rollout in (migration, rolling_back, strict_migration):
+        assert max(rollout.values()) <= ROLLOUT_MAX_S
+    assert max(power_cut.values()) <= POWER_CUT_MAX_S
+
+
+def test_a_helm_chart_neither_brings_metallb_back_nor_deletes_the_pools(
+    empty_cluster: Cluster, ips: dict[str, str], clone: Clone, tmp_path: Path
+) -> None:
+    cluster = empty_cluster
+    clone.shell(f"kubectl apply -f - <<END\n{helm_chart_crd()}END\nkubectl wait --for=condition=Established crd --all")
+    clone.shell(f"kubectl apply -f - <<END\n{helm_chart()}END")
+
+    def repeat_the_job(folder: Path) -> bool:
+        runs = controller_runs_jobs(cluster.get(*HELM_CHART.split()))
+        if runs:
+            install_chart(cluster, folder)
+        return runs
+
+    assert repeat_the_job(tmp_path / "before")
+    before = users_state(cluster)
+    with losses(cluster, ips, "migration") as migration:
+        roll_out(cluster, clone, block_in(printed_plan(clone)), product().image)
+        assert not repeat_the_job(tmp_path / "after")
+    assert external_ips(cluster) == before["ips"]
+
+    # The controller would do this without the annotation, when the HelmChart is deleted.
+    clone.shell(f"kubectl delete crd helmcharts.helm.cattle.io && helm uninstall metallb -n {NAMESPACE}")
+    assert configuration(cluster) == before["configuration"]
+    assert max(migration.values()) <= ROLLOUT_MAX_S
+
+
+def test_later_runs_of_deploy_lose_nothing(empty_cluster: Cluster, ips: dict[str, str], clone: Clone, tmp_path: Path) -> None:
+    cluster = empty_cluster
+    assigned = external_ips(cluster)
+    assert "migrate plan" in clone.deploy(USUAL, FAILED)
+    plan = printed_plan(clone)
+    with losses(cluster, ips, "migration, with a cold ARP cache") as migration, cold_arp_cache(cluster):
+        roll_out(cluster, clone, block_in(plan), product().image)
+
     clone.shell(f"helm get values metallb -n {NAMESPACE} -o yaml > values.yaml")
-    clone.values.write_text(clone.values.read_text() + "migration: {keepRBAC: false}\ncrds: {keep: true}\n")
+    clone.values.write_text(clone.values.read_text() + "migration: {keepRBAC: false}\n")
     clone.deploy(USUAL)
     before = users_state(cluster)
     assert before["ips"] == assigned
@@ -211,13 +275,10 @@ def test_one_upgrade_gives_the_recommended_install_and_later_runs_lose_nothing(
     assert users_state(cluster) == before
 
     second_clone = clone_for(cluster, tmp_path / "second-clone")
-    next_build(second_clone, build, {})
+    next_build(second_clone, images.current(), {})
     second_clone.deploy(USUAL)
     assert users_state(cluster) == before
-
-    for rollout in (migration, rolling_back, second_migration):
-        assert max(rollout.values()) <= ROLLOUT_MAX_S
-    assert max(power_cut.values()) <= POWER_CUT_MAX_S
+    assert max(migration.values()) <= ROLLOUT_MAX_S
 
 
 def test_an_unfinished_migration_fails_over_and_marks_pods_only_by_a_majority_of_all_speakers(

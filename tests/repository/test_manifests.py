@@ -23,6 +23,18 @@ def test_the_folders_kustomize_and_the_one_file_install_the_same() -> None:
     assert applied == built(MANIFESTS) == by_name(yaml.safe_load_all(combined_manifest(product())))
 
 
+@pytest.mark.parametrize(
+    ("overlay", "components"),
+    [
+        ("recommended", ["recommended"]),
+        ("recommended-strict", ["recommended", "strict-network"]),
+        ("basic-strict", ["strict-network"]),
+    ],
+)
+def test_an_overlay_is_the_basic_install_with_its_components(overlay: str, components: list[str], tmp_path: Path) -> None:
+    assert built(MANIFESTS / "overlays" / overlay) == with_components(tmp_path, *components)
+
+
 def test_folders_that_are_applied_as_they_are_hold_nothing_but_objects() -> None:
     found = [path for name in ("crds", "base", "ingress-nginx") for path in (MANIFESTS / name).glob("*.y*ml")]
     kinds = {document["kind"] for path in found for document in yaml.safe_load_all(path.read_text())}

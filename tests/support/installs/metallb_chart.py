@@ -13,7 +13,7 @@ from lab.cluster.metallb import FRR_K8S
 
 def stand_in(directory: Path) -> Path:
     chart = shutil.copytree(Path(__file__).with_name("metallb-chart"), directory / "metallb")
-    shutil.copytree(MANIFESTS / "crds", chart / "templates" / "crds")
+    shutil.copytree(MANIFESTS / "crds", chart / "templates" / "crds", ignore=shutil.ignore_patterns("Kustomization"))
     return chart
 
 

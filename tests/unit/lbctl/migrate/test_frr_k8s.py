@@ -86,6 +86,13 @@ def test_pasting_the_upgrade_does_not_run_the_rollback(planner: Planner) -> None
     assert all(line.startswith("  #") for line in rollback.splitlines()[1:])
 
 
+def test_helm_runs_only_if_the_steps_before_it_have_succeeded(planner: Planner) -> None:
+    before_helm, _, _ = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  helm upgrade ")
+    delivery, orphaning = before_helm.splitlines()[-2:]
+    assert re.fullmatch(r"  make deploy .* &&", delivery)
+    assert orphaning.endswith("--cascade=orphan &&")
+
+
 def test_the_other_forms_replace_one_step_and_come_before_it(planner: Planner) -> None:
     before_steps, _, steps = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  kubectl ")
     assert "strict network, replace the helm upgrade below with: " in before_steps

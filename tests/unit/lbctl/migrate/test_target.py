@@ -32,13 +32,17 @@ def upgrade(values: Object, *nodes: Object, subchart: str = "", repository: str 
 
 
 def settings(command: list[str]) -> list[str]:
-    return [word for flag, word in pairwise(command) if flag == "--set"]
+    """Return the values besides the one that every form must have."""
+    keeps_pools, *others = [word for flag, word in pairwise(command) if flag == "--set"]
+    assert keeps_pools.endswith("crds.keep=true")
+    return others
 
 
-def test_pasting_the_plan_runs_only_the_upgrade_to_the_recommended_install() -> None:
+def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommended_install() -> None:
     planned = upgrade({}, node("n1", "v1.29.9"), node("n2", "v1.30.0"))
     _, *lines = planned.lines()
-    (runnable,) = (line for line in lines if not line.startswith("#"))
+    delivery, runnable = (line for line in lines if not line.startswith("#"))
+    assert delivery == "make deploy IMAGE_ONLY=1 'NODES=n1 n2' &&"
     assert settings(shlex.split(runnable)) == [RECOMMENDED]
     before_it = " ".join(lines[: lines.index(runnable)])
     assert "NET_ADMIN" in before_it

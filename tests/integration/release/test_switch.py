@@ -1,0 +1,186 @@
+"""A shell runs what `lbctl migrate plan` prints, with real kubectl and Helm. No Pod runs, so `make` delivers no image."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from lab.apiserver.server import serving
+from lab.cluster import binaries
+from lab.cluster.relay import Listen
+from lab.runtime.processes import GO_ENV
+from tests.integration.release.helm import NAMESPACE
+from tests.support.installs import metallb_manifest
+from tests.support.installs.metallb_chart import stand_in
+from tests.support.installs.switching import HELM_CHART, block_in, controller_runs_jobs, helm_chart, helm_chart_crd, rollback_in
+from tests.support.marks import long
+from tests.support.ports import free_port
+from tests.support.programs import skip_if_missing
+from tools.release.product import ROOT, product
+
+IMAGE = "localhost/metallb:v0.16.2"
+PLAN = "lbctl migrate plan --metallb-version 0.16.2"
+POOL = """
+apiVersion: metallb.io/v1beta1
+kind: IPAddressPool
+metadata: {name: lan, namespace: metallb-system}
+spec: {addresses: [192.0.2.0/28]}
+"""
+
+
+class Shell:
+    """A user's shell in a clone."""
+
+    def __init__(self, folder: Path, programs: Path, kubeconfig: Path) -> None:
+        self.folder = folder
+        for name in ("charts", "manifests"):
+            (folder / name).symlink_to(ROOT / name)
+        self.add_program("make", "true")
+        self.add_program("lbctl", f'exec {sys.executable} -m lbctl "$@"')
+        path = f"{folder}:{programs}:/usr/bin:/bin"
+        self._environment = {"PATH": path, "HOME": str(folder), "KUBECONFIG": str(kubeconfig)} | GO_ENV
+
+    def add_program(self, name: str, script: str) -> None:
+        (self.folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.folder / name).chmod(0o755)
+
+    def run(self, lines: str, status: int = 0, stdin: str = "") -> str:
+        done = subprocess.run(
+            ["sh", "-c", lines],
+            cwd=self.folder,
+            env=self._environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stdout
+
+    def get(self, what: str) -> dict[str, Any]:
+        return json.loads(self.run(f"kubectl get -n {NAMESPACE} {what} -o json"))
+
+    def speaker(self) -> dict[str, Any]:
+        (daemon_set,) = self.get("daemonsets")["items"]
+        return daemon_set["spec"]["template"]["spec"]["containers"][0]
+
+    def specs(self) -> dict[str, Any]:
+        """Return the workloads, and everything that grants or limits a permission."""
+        kinds = "daemonsets,deployments,roles,rolebindings,clusterroles,clusterrolebindings,validatingadmissionpolicies"
+        specs = {}
+        for item in self.get(kinds)["items"]:
+            specs[f"{item['kind']} {item['metadata']['name']}"] = [item.get(key) for key in ("spec", "rules", "subjects")]
+        return specs
+
+    def create_pool(self) -> None:
+        self.run("kubectl wait --for=condition=Established crd --all && kubectl create -f -", stdin=POOL)
+
+    def install_chart(self, defaults: str = "") -> None:
+        chart = stand_in(self.folder)
+        with (chart / "values.yaml").open("a") as values:
+            values.write(defaults)
+        self.run(f"helm install metallb {chart} -n {NAMESPACE} --create-namespace --set standInImage={IMAGE}")
+
+
+@pytest.fixture
+async def shell(tmp_path: Path) -> AsyncIterator[Shell]:
+    with skip_if_missing():
+        programs = await asyncio.to_thread(binaries.install)
+    async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server:
+        yield Shell(tmp_path, programs, server.kubeconfig)
+
+
+def without_waiting(rollback: str) -> str:
+    """No controller reports on the rollout."""
+    return rollback.replace("rollout status", "rollout status --watch=false")
+
+
+@pytest.mark.parametrize("verb", ["apply", pytest.param("apply --server-side", marks=long), pytest.param("create", marks=long)])
+async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shell: Shell, verb: str) -> None:
+    shell.run(f"kubectl {verb} -f -", stdin=metallb_manifest.manifest(IMAGE))
+    metallbs = shell.specs()
+    plan = shell.run(PLAN)
+
+    shell.add_program("make", "false")
+    shell.run(block_in(plan), 1)
+    assert shell.specs() == metallbs
+
+    shell.add_program("make", "true")
+    for _ in range(2):
+        shell.run(block_in(plan))
+    assert {"--fast-failover", "--traffic-steering"} <= set(shell.speaker()["args"])
+    assert "Nothing to migrate" in shell.run(PLAN)
+    switched = shell.specs()
+
+    for _ in range(2):
+        shell.run(without_waiting(rollback_in(plan)))
+        assert shell.specs() == metallbs
+
+    shell.run(block_in(shell.run(f"{PLAN} --strict-network --image-repository registry.example.org/lb/metallb-py")))
+    assert "--strict-network" in shell.speaker()["args"]
+    assert shell.speaker()["image"].startswith("registry.example.org/lb/metallb-py:")
+
+    shell.run(f"kubectl delete daemonset,deployment -n {NAMESPACE} --all && kubectl apply -k manifests/overlays/recommended")
+    assert shell.specs() == switched
+
+
+async def test_a_helm_chart_is_disowned_and_the_rollback_can_be_repeated(shell: Shell) -> None:
+    shell.install_chart()
+    shell.run("kubectl create -f -", stdin=helm_chart_crd())
+    shell.create_pool()
+    shell.run("kubectl create -f -", stdin=helm_chart())
+    plan = shell.run(PLAN)
+
+    notes = shell.run(block_in(plan))
+    assert "helm rollback metallb 1 " in notes
+    assert not controller_runs_jobs(shell.get(HELM_CHART))
+    for _ in range(2):
+        shell.run(rollback_in(plan))
+        assert shell.speaker()["image"] == IMAGE
+
+    shell.run(block_in(shell.run(PLAN)))
+    assert shell.speaker()["image"] == product().image
+    shell.run(f"kubectl annotate {HELM_CHART} helmcharts.helm.cattle.io/unmanaged-")
+    assert "still names MetalLB's chart" in shell.run(PLAN, 1)
+
+    shell.run(f"helm uninstall metallb -n {NAMESPACE}")
+    assert shell.get("ipaddresspools")["items"]
+
+
+async def test_a_stalled_upgrade_gets_the_image_and_metallbs_revision(shell: Shell) -> None:
+    shell.install_chart()
+    upgrade = block_in(shell.run(PLAN))
+    for _ in range(2):
+        shell.run(upgrade)
+    (daemon_set,) = shell.get("daemonsets")["items"]
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker-n1", "namespace": NAMESPACE}}
+    pod["spec"] = daemon_set["spec"]["template"]["spec"] | {"nodeName": "n1"}
+    shell.run("kubectl create -f -", stdin=yaml.safe_dump(pod))
+    waiting = {"name": "speaker", "state": {"waiting": {"reason": "ImagePullBackOff"}}}
+    patch = json.dumps({"status": {"containerStatuses": [waiting]}})
+    shell.run(f"kubectl patch pod speaker-n1 -n {NAMESPACE} --subresource=status -p '{patch}'")
+
+    plan = shell.run(PLAN, 1)
+    assert "the migration has stalled: on n1, a new Pod has ImagePullBackOff" in plan
+    assert "\n  make deploy IMAGE_ONLY=1 " in block_in(plan)
+    shell.run(rollback_in(plan))
+    assert shell.speaker()["image"] == IMAGE
+
+
+async def test_dropping_the_defaults_of_metallbs_chart_names_each_change_and_its_value(shell: Shell) -> None:
+    shell.install_chart("  frr: {enabled: true}\nprometheus: {metricsPort: 7472}\n")
+    shell.run(block_in(shell.run(PLAN)))
+    finish = f"helm upgrade metallb charts/metallb-py -n {NAMESPACE} --reset-values --dry-run=server --hide-secret"
+    values = ["prometheus.metricsPort=7472", "speaker.frr.enabled=true", "crds.validationFailurePolicy=Fail"]
+
+    notes = shell.run(finish)
+    assert [value for value in values if f"({value})" not in notes] == []
+    assert "came from MetalLB" not in shell.run(f"{finish} --set {','.join(values)}")

@@ -1,0 +1,119 @@
+"""What the plan makes of who manages MetalLB, of the platform, and of a migration that has begun."""
+
+import re
+
+import pytest
+import yaml
+
+from lbctl.documents import Document
+from lbctl.migrate import applied, target
+from lbctl.migrate.block import image_command
+from lbctl.migrate.plan import Stated, plan
+from lbctl.migrate.steps import Section
+from lbctl.platforms import Platform
+from tests.support.installs.metallb_manifest import manifest
+from tests.support.lbctl.gitops import resource
+from tools.release.product import ROOT
+
+METALLB = "quay.io/metallb/speaker:v0.16.2"
+OURS = "localhost/metallb-py:v0.13.0"
+
+
+def speakers(image=METALLB, **metadata):
+    *_, daemon_set = yaml.safe_load_all(manifest(image))
+    daemon_set["metadata"] |= metadata
+    return daemon_set
+
+
+def created_by(manager):
+    return [{"manager": manager, "fieldsV1": {"f:spec": {"f:selector": {}}}}]
+
+
+def node(labels=None, os_image="Debian", provider=""):
+    document = resource("v1", "Node", "n1", spec={"providerID": provider}, status={"nodeInfo": {"osImage": os_image}})
+    document["metadata"]["labels"] = labels or {}
+    return document
+
+
+def pod(name, image, on="n1", waiting=""):
+    spec = {"nodeName": on, "containers": [{"name": name.partition("-")[0], "image": image}]}
+    return resource("v1", "Pod", name, spec=spec, status={"containerStatuses": [{"state": {"waiting": {"reason": waiting}}}]})
+
+
+def planned(*objects, **stated):
+    return plan([Document("", document) for document in objects], everything=True, stated=Stated(**stated))
+
+
+@pytest.mark.parametrize(
+    ("metadata", "section", "name"),
+    [
+        ({"labels": {"kustomize.toolkit.fluxcd.io/name": "infra"}}, Section.PREREQUISITE, "Flux"),
+        ({"annotations": {"argocd.argoproj.io/tracking-id": "lb"}}, Section.PREREQUISITE, "Argo CD"),
+        ({"labels": {"objectset.rio.cattle.io/hash": "0a1b"}}, Section.PREREQUISITE, "k3s"),
+        ({"managedFields": created_by("terraform-provider-helm")}, Section.UNKNOWN, "terraform-provider-helm"),
+        ({"ownerReferences": [{"kind": "Addon"}]}, Section.UNKNOWN, "Addon"),
+    ],
+)
+def test_another_manager_is_named_until_it_is_accepted(metadata, section, name):
+    (step,) = planned(speakers(**metadata)).steps
+    assert step.section is section
+    assert name in step.problem.message
+    (step,) = planned(speakers(**metadata), accepted=frozenset({"manager"})).steps
+    assert step.section is Section.ACCEPTED
+
+
+def test_a_later_edit_makes_no_manager():
+    edit = {"manager": "k9s", "fieldsV1": {"f:spec": {"f:template": {}}}}
+    assert planned(speakers(managedFields=[*created_by("kubectl-client-side-apply"), edit])).steps == []
+
+
+def test_manifests_on_microk8s_may_be_its_add_on():
+    (step,) = planned(speakers(), node({"microk8s.io/cluster": "true"})).steps
+    assert (step.section, step.name) == (Section.UNKNOWN, "manager")
+
+
+@pytest.mark.parametrize("without_ssh", [node(os_image="Talos (v1.11.0)"), node({"node.openshift.io/os_id": "rhcos"})])
+def test_nodes_without_ssh_need_a_registry(without_ssh):
+    assert [step.name for step in planned(speakers(), without_ssh).steps] == ["registry"]
+    assert planned(speakers(), without_ssh, repository="example.org/metallb-py").steps == []
+    assert image_command([without_ssh], {}) == []
+
+
+def test_kind_loads_the_image_itself():
+    assert image_command([node(provider="kind://docker/kind/n1")], {}) == ["make", "deploy", "IMAGE_ONLY=1"]
+
+
+@pytest.mark.parametrize(
+    ("tag", "folder", "note"), [("v1.17.6", "manifests/", "Cilium 1.17"), ("v1.19.1", "/recommended", "Only fast failover")]
+)
+def test_cilium_in_place_of_kube_proxy_decides_the_install(tag, folder, note):
+    migration = planned(speakers(), node(), pod("cilium-x7k2p", f"quay.io/cilium/cilium:{tag}"))
+    block = applied.switch(migration.applied, target.choose({}, migration.platform), "", [], {})
+    assert block.commands[-1].endswith(folder)
+    assert note in " ".join(block.notes)
+
+
+@pytest.mark.parametrize(
+    ("waiting", "state", "first_command"),
+    [
+        ("ContainerCreating", "is not finished", "lbctl status"),
+        ("CrashLoopBackOff", "has stalled", "lbctl status"),
+        ("ErrImagePull", "has stalled", "make deploy"),
+    ],
+)
+def test_a_migration_that_has_begun_is_not_ready(waiting, state, first_command):
+    migration = planned(speakers(OURS), pod("speaker-a", OURS, waiting=waiting), pod("speaker-b", METALLB, on="n2"))
+    (step,) = migration.steps
+    assert step.section is Section.PREREQUISITE
+    assert re.search(f"{state}: .*MetalLB still runs on n2", step.problem.message)
+    assert migration.unfinished.block(["make", "deploy"], [], {}).commands[0].startswith(first_command)
+
+
+def test_a_migration_that_has_ended_has_no_steps():
+    assert planned(speakers(OURS), pod("speaker-a", OURS)).steps == []
+
+
+def test_the_manual_has_the_printed_rollback():
+    printed = "\n".join(applied.rollback(speakers(), Platform(), {})).replace("rollback-.yaml", "rollback.yaml")
+    section = (ROOT / "docs/how-to/migrate-from-metallb.md").read_text().partition("\n### Rollback")[2].partition("\n#")[0]
+    assert re.findall(r"(?m)^    (.*)", section) == printed.splitlines()
