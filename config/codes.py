@@ -349,7 +349,7 @@ _ALL: Final = (
         "BGP session down",
         "The session is not established, so no routes are advertised to this peer.",
         "Configure every node as a neighbor on the router, compare address, sourceAddress, ASNs, "
-        "password and ebgpMultiHop with the BGPPeer, and allow TCP port 179.",
+        "password, ebgpMultiHop and TTL security with the BGPPeer, and allow TCP port 179.",
         Symptom.UNRESOLVED | Symptom.NO_ROUTE | Symptom.ROUTED_TIMEOUT,
         ("SESSION_DOWN",),
     ),
@@ -1005,6 +1005,37 @@ _ALL: Final = (
         "Traefik does so for port 443, and for a port whose name starts with https. Clients get 500 or 502.",
         "Let the controller use plain HTTP to the backend, or lead the Service to the Pods' HTTPS port.",
         Symptom.NONE,
+    ),
+    Code(
+        "LB230",
+        "BGP session flaps",
+        "The session is up, but was lost at least three times in ten minutes. Each loss can move or break connections.",
+        "Act on the cause of the last loss; `lbctl events` and the router's log have the others. "
+        "Check that both ends agree on BFD, and look for packet loss or an overloaded router.",
+        Symptom.ROUTED_TIMEOUT,
+    ),
+    Code(
+        "LB231",
+        "Router offers no graceful restart",
+        "The router drops a node's routes whenever its speaker restarts, as in a rollout.",
+        "Enable graceful restart for the nodes on the router; its helper mode is enough.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB232",
+        "Route failover has no effect",
+        "Live nodes outbid a dead node's routes with a MED. None sends it while one advertising speaker cannot, "
+        "and a router does not compare it between nodes that each have their own AS.",
+        "Remove the obstacle that the message names. Until then, use BFD, or set the BGPPeer's spec.holdTime to 9s.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB233",
+        "Router may still use a dead node's route",
+        "Without BFD or route failover, a router keeps a dead node's routes until the hold time expires. "
+        "The connections that it sends there fail.",
+        "Wait, or clear that node's session on the router. For the future, use BFD, or set the BGPPeer's holdTime to 9s.",
+        Symptom.TIMEOUT | Symptom.ROUTED_TIMEOUT,
     ),
     Code(
         "LB250",

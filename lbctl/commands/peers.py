@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec import UNSET
 
-from lbctl.analysis.bgp.peers import NodeProblem, Session, all_known, findings, published, sessions
+from lbctl.analysis.bgp.peers import NodeProblem, Session, all_known, findings, listed, warnings
 from lbctl.analysis.repeats import merged
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
@@ -15,6 +15,8 @@ from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from lbctl.output.formats import format_data, format_message, format_table
 
 HEADERS = ("NODE", "PEER", "ADDRESS", "ASN", "STATE", "PREFIXES", "REASON")
+_IN_TABLE = frozenset({"LB042", "LB230"})
+"""The codes of a session that is down, and of one that flaps."""
 
 
 def lines(entries: Iterable[Session | NodeProblem], *, wide: bool = False) -> list[str]:
@@ -44,7 +46,7 @@ def _row(session: Session) -> tuple[str, ...]:
     if reported is not None and reported.wanted is not UNSET:
         sent = reported.sent if up else 0
         prefixes = f"{sent}/{reported.wanted}"
-    why = "" if up else session.cause
+    why = session.flapping if up else session.cause
     if reported is not None and reported.source:
         why += f"; source address {reported.source}"
     return node, session.peer, f"{address}:{session.port}", asn, state, prefixes, why
@@ -52,16 +54,16 @@ def _row(session: Session) -> tuple[str, ...]:
 
 def render(facts: Facts, output: str) -> int:
     """Print the sessions; return the exit status: 0 all are established, 1 one is not, 2 unknown."""
-    entries: list[Session | NodeProblem] = [*sessions(facts.statuses), *published(facts)]
+    entries = listed(facts)
     problems = list(findings(facts))
     known = all_known(facts)
     if output in {"json", "yaml"}:
         print(format_data([entry.as_data() for entry in entries], output))
     elif entries or problems:
         print("\n".join(lines(entries, wide=output == "wide")))
-        listed = set(_problem_texts(entries))
-        # LB042 is a session that is down, which the table shows.
-        unlisted = [problem for problem in problems if problem.code != "LB042" and problem.text not in listed]
+        shown = set(_problem_texts(entries))
+        remarks = (*problems, *warnings(facts))
+        unlisted = [remark for remark in remarks if remark.code not in _IN_TABLE and remark.text not in shown]
         for problem in merged(unlisted):
             print(format_message(f"{problem.code}: {problem.text}"))
     elif facts.objects_of("BGPPeer") == ():

@@ -10,11 +10,12 @@ from config.model import ServiceKey
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
+from lbctl.analysis.bgp.peers import down as down_sessions
 from lbctl.analysis.findings import Finding, down_reason, session_down
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, Routes
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
 from lbctl.analysis.services import endpoints
-from lbctl.analysis.services.announcements import bgp_reports, can_send_any
+from lbctl.analysis.services.announcements import announcers, bgp_reports, can_send_any
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service
 from speaker.bgp.advertising.routes import decide
@@ -69,7 +70,10 @@ def sessions_down(key: str, facts: Facts) -> list[Finding]:
             session = bgp.peers.get(peer)
             is_up = session is not None and session.up
             if verdict.prefixes and not is_up:
-                findings.append(session_down(node, peer, down_reason(session), session))
+                diagnosed = down_sessions(facts).get((node, peer))
+                findings.append(diagnosed or session_down(node, peer, down_reason(session), session))
+    unqueried = {(claim.node, claim.peer) for claim in announcers(key, facts).evidence.session_down}
+    findings += [finding for session, finding in down_sessions(facts).items() if session in unqueried]
     return findings
 
 

@@ -9,12 +9,11 @@ from controller.gateways.condition import condition_for
 from lbctl.analysis import findings as general
 from lbctl.analysis.addresses.pools import all_known, pools
 from lbctl.analysis.addresses.pools import findings as pool_findings
-from lbctl.analysis.bgp import aggregation
+from lbctl.analysis.bgp import aggregation, dead_routes
 from lbctl.analysis.doctor.framework import CheckOutput
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled, gateway_requests
 from lbctl.facts.model import Facts
-from speaker.bgp.peers.neighbors import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
 
 
 def check_configuration(facts: Facts) -> CheckOutput:
@@ -64,14 +63,7 @@ def check_bfd(facts: Facts) -> CheckOutput:
     configured = compiled(facts).config.peers
     if not configured:
         return "no BGPPeer to check for BFD" if facts.objects_of("BGPPeer") == () else None
-    findings = []
-    for peer in configured:
-        hold_s = HOLD_TIME_S if peer.hold_time_s is None else peer.hold_time_s
-        short_hold_time = 0 < hold_s <= RECOMMENDED_HOLD_TIME_S
-        if not peer.bfd_profile and not short_hold_time:
-            until = f"until the hold timer expires, up to {hold_s:g} s" if hold_s else "indefinitely, as holdTime is 0"
-            findings.append(Finding("LB066", f"BGPPeer {peer.name} has no BFD: a dead node's routes stay {until}"))
-    return findings
+    return list(dead_routes.slow_peers(facts))
 
 
 def check_aggregation(facts: Facts) -> CheckOutput:

@@ -95,8 +95,8 @@ def check_health(facts: Facts) -> CheckOutput:
 
 
 def check_sessions(facts: Facts) -> CheckOutput:
-    """Find BGP and BFD sessions that are down."""
-    if findings := list(peers.findings(facts)):
+    """Find BGP and BFD sessions that are down, or unreliable."""
+    if findings := [*peers.findings(facts), *peers.warnings(facts)]:
         return findings
     if not peers.all_known(facts):
         return None

@@ -176,7 +176,7 @@ def _puts_at_risk(finding: Finding, explanation: Explanation) -> bool:
     match finding.code:
         case "LB060":
             return explanation.announced_by is not None
-        case "LB042" | "LB046":
+        case "LB042" | "LB046" | "LB230":
             return bool(explanation.routers)
         case "LB094":  # Its Pods may call others, as an ingress controller does, and those may be on any node.
             return bool(explanation.announced)

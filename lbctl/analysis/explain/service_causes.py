@@ -13,7 +13,7 @@ from typing import Final
 
 from config import codes
 from config.model import IPAddress
-from lbctl.analysis.bgp import aggregation, bgp_families
+from lbctl.analysis.bgp import aggregation, bgp_families, dead_routes
 from lbctl.analysis.daemons import writes
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, node_health, node_paths, return_path
@@ -108,6 +108,11 @@ def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
             yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {cause}").seen_at(name, cause)
 
 
+def _dead_next_hops(subject: Subject, facts: Facts) -> Iterator[Cause]:
+    for finding in dead_routes.in_use(subject.key, subject.announcers, facts):
+        yield Label.WARNING if finding.advisory else Label.BROKEN, finding
+
+
 def _aggregation(subject: Subject, facts: Facts) -> Iterator[Cause]:
     if subject.view is not None and facts.has_all_config:
         yield from ((Label.WARNING, finding) for finding in aggregation.warnings([subject.view], facts))
@@ -187,6 +192,7 @@ def _return_paths(subject: Subject, facts: Facts) -> Iterator[Cause]:
 CAUSES: Final = (
     _rejected_write,
     _unhealthy_nodes,
+    _dead_next_hops,
     _aggregation,
     _missing_endpoints,
     _closed_ports,

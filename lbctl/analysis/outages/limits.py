@@ -50,6 +50,8 @@ UNTIL_REPAIR: Final = Outage(Length.UNTIL_REPAIR)
 
 FAST_DETECTION: Final = up_to(1.5)
 PATIENT_DETECTION: Final = up_to(4)
+OUTBID_PATIENTLY: Final = up_to(4.5)
+"""Route failover waits out a pause before the live nodes outbid a dead one."""
 FORWARDED: Final = up_to(3)
 """Traffic steering waits out a pause before it moves UDP flows and the shares of direct server return."""
 MARKED: Final = up_to(5)

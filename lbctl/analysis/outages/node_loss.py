@@ -95,7 +95,7 @@ class NodeLoss:
             yield self._without_successor(service)
         for peer, nodes in before.bgp.items():
             if self.node in nodes:
-                yield self._withdrawals[peer]
+                yield self._site.outbidding.shorten(self._withdrawals[peer], service.key, peer, after.bgp, features)
         yield features.detection
         needs_new_announcer = before.layer2 == self.node or not after.nodes <= before.nodes
         if features.slow_election and needs_new_announcer:
@@ -113,7 +113,8 @@ class NodeLoss:
         name = self._site.services[service.key].metadata.name
         has_udp_flows = any(port != DNS_PORT for port in service.udp_ports)
         yield self._site.features.detection
-        if service.direct_return:
+        is_outbid = service.key in self._site.outbidding.services and self._announcers[service.key].layer2 is None
+        if service.direct_return and not is_outbid:
             yield Cause(limits.FORWARDED, f"{name} has direct server return")
         elif has_udp_flows and self._announcers[service.key].layer2 is not None:
             yield Cause(limits.FORWARDED, f"{name} has a UDP port")

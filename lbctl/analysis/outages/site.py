@@ -11,6 +11,7 @@ from config.values import parse_address
 from lbctl.analysis.outages.features import features_of
 from lbctl.analysis.outages.last_pods import LastPods
 from lbctl.analysis.outages.limits import Weakness
+from lbctl.analysis.outages.outbidding import Outbidding
 from lbctl.analysis.outages.switch import metallb_features
 from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
@@ -34,6 +35,7 @@ class Site:
         self.world = with_bgp(speakers.observe(facts), facts)
         self.caches = speakers.observer
         self.features = metallb_features(facts) if facts.runs_metallb else features_of(facts)
+        self.outbidding = Outbidding(facts, self.world)
         self.last_pods = last_pods or LastPods(facts.nodes or (), (), ())
         self.services = {ServiceKey(service.key): service for service in facts.visible_services}
         self.nodes = sorted(self.world.cluster.nodes)

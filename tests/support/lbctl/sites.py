@@ -44,7 +44,7 @@ class SiteBuilder:
         profile = "subsecond" if "--fast-failover" in flags else "patient"
         members = [{"name": name, "state": "alive"} for name in self.nodes]
         health = {name: {"faults": [], "addresses": [], "bgp": True, "stand_in": None} for name in self.nodes}
-        gossip = {"members": members, "profile": profile, "profile_configured": profile}
+        gossip = {"members": members, "profile": profile, "profile_configured": profile, "dead_for_s": {}}
         status = IDLE_SPEAKER | {"node": node, "gossip": gossip, "health": health}
         if "--fast-failover" in flags:
             status["fast_failover"] = {"permitted": True, "unanswered": []}

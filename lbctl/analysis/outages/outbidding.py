@@ -1,0 +1,73 @@
+"""Predicts how far route failover shortens the time for which a router feeds a dead node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cached_property
+
+from config.model import ServiceKey
+from lbctl.analysis.bgp import route_failover
+from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.features import Features
+from lbctl.analysis.outages.limits import Cause
+from lbctl.analysis.planners.bgp_routes import NodesByPeer
+from lbctl.facts.model import Facts
+from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.world import World
+
+
+class Outbidding:
+    """Route failover in one cluster."""
+
+    def __init__(self, facts: Facts, world: World) -> None:
+        self._facts = facts
+        self._world = world
+        self._advice: dict[str, str] = {}
+
+    @cached_property
+    def services(self) -> frozenset[ServiceKey]:
+        """The Services that have route failover."""
+        return frozenset(key for key in self._world.services if route_failover.applies_to(key, self._facts))
+
+    def shorten(self, withdrawal: Cause, key: ServiceKey, peer_name: str, survivors: NodesByPeer, features: Features) -> Cause:
+        """Return why a router feeds a dead node, given the `withdrawal` that it would make on its own."""
+        peer = route_failover.peers_by_name(self._facts).get(peer_name)
+        is_metallb = features.detection.outage == limits.NO_OUTAGE  # It leaves all detection to the router.
+        if peer is None or is_metallb or not route_failover.has_rival(peer, survivors, self._facts):
+            return withdrawal
+        if key not in self.services:
+            if peer_name not in self._advice:
+                self._advice[peer_name] = route_failover.advice(peer, self._facts)
+            advice = self._advice[peer_name]
+            return replace(withdrawal, remedy=f"{advice} Or use BFD.") if advice else withdrawal
+        if obstacle := route_failover.speaker_obstacle(self._facts):
+            return replace(withdrawal, because=f"{withdrawal.because}, and {obstacle}")
+        return min(withdrawal, self._outbid(features), key=lambda cause: cause.outage)
+
+    def _outbid(self, features: Features) -> Cause:
+        """Return the time until the speakers outbid a node. They wait out a pause, unless a false alarm would break nothing."""
+        detection = features.detection
+        if features.slow_election is not None:
+            return features.slow_election
+        if detection.outage != limits.FAST_DETECTION:
+            return replace(detection, outage=limits.OUTBID_PATIENTLY)
+        if not features.steers:
+            return Cause(limits.OUTBID_PATIENTLY, "route failover waits out a pause, as connection forwarding is off")
+        if self._without_shares:
+            because = f"route failover waits out a pause, as {self._without_shares} has no direct server return"
+            return Cause(limits.OUTBID_PATIENTLY, because)
+        return detection
+
+    @cached_property
+    def _without_shares(self) -> str:
+        """One of the Services with route failover whose connections a rehash would break. It slows down all of them."""
+        reports = self._facts.sections(lambda status: status.direct_server_return).values()
+        for key in sorted(self.services):
+            service = self._world.services[key]
+            view = self._facts.service(key)
+            annotations = {} if view is None else view.metadata.annotations or {}
+            has_declined = annotations.get(DIRECT_RETURN) == "false"
+            is_left_out = any(str(ip) not in report.shares for report in reports for ip in service.addresses)
+            if service.ready and (has_declined or is_left_out):
+                return key
+        return ""
