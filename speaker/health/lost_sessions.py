@@ -47,7 +47,7 @@ class OtherSession(NamedTuple):
 class SessionHistory:
     """Passes the list of working BGP sessions from one speaker Pod to the next, whose readiness waits for them.
 
-    `last_report` returns the previous speaker's report, if a stand-in has passed it on. `revision` returns that of this
+    `last_report` returns the previous speaker's report, if a peer has passed it on. `revision` returns that of this
     speaker's Pod.
     """
 

@@ -88,7 +88,10 @@ def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on()
     run(LAYOUT, script)
 
 
-def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted():
+@pytest.mark.parametrize(
+    "flags", [(), ("--strict-network",), ("--disable-stand-in",)], ids=["stand-in", "strict", "no stand-in"]
+)
+def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted(flags):
     async def script(controls):
         control_plane = controls.cluster.control_plane
         await controls.wait_for_pods()
@@ -109,7 +112,7 @@ def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted():
         await controls.wait_for_pods()
         assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
 
-    run(LAYOUT, script)
+    run(LAYOUT, script, flags=flags)
 
 
 def test_peer_that_is_added_during_a_replacement_and_never_works_does_not_stop_it():
@@ -160,11 +163,12 @@ async def router_goes_down_for_everybody(controls):
 
 
 @pytest.mark.parametrize("fault", [router_never_accepts_one_node, peer_was_never_valid, router_goes_down_for_everybody])
-def test_rollout_completes_if_it_loses_no_session(fault):
+@pytest.mark.parametrize("flags", [(), ("--strict-network",)], ids=["stand-in", "strict"])
+def test_rollout_completes_if_it_loses_no_session(fault, flags):
     async def script(controls):
         await fault(controls)
         await start_rollout(controls)
         await controls.wait_for_pods()
         assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
 
-    run(LAYOUT, script)
+    run(LAYOUT, script, flags=flags)
