@@ -115,6 +115,11 @@ class SpeakerInfos:
         if node in self._infos:
             self._infos[node] = msgspec.structs.replace(self._infos[node], number=0)
 
+    def misses_us(self, node: NodeName) -> bool:
+        """Return whether a speaker's last message says that it has declared this one dead."""
+        info = self._infos.get(node)
+        return info is not None and self._peers.me in info.lost
+
     def forget_deleted_nodes(self) -> None:
         """Drop the messages of the nodes that the PeerTable has forgotten."""
         forgotten = self._peers.forgotten(self._infos.keys())

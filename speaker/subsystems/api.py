@@ -58,6 +58,7 @@ class ApiSubsystem:
             honour_exclude_label=settings.honour_exclude_label,
             excluded=settings.excluded,
             failures=context.failures,
+            may_forward=settings.traffic_steering and not settings.strict_network,
         )
         self.recorder = EventRecorder(client, "metallb-speaker", me, services=self.stores.services, log=log)
         self.state = StateWriter(

@@ -29,6 +29,9 @@ from speaker.forwarding.bgp.inputs import ShareInputs
 
 _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 ELSEWHERE: Final = "it is on another segment"
+_DOES_NOT_STEER: Final = "its speaker does not steer"
+KEEPS_PACKETS: Final = frozenset({ELSEWHERE, _DOES_NOT_STEER, NOT_PROVEN})
+"""The reasons for leaving a node out which mean that it does not pass packets on to the holders."""
 
 
 class _Candidates:
@@ -113,7 +116,7 @@ def _require_return_route(candidates: _Candidates, address: IPAddress, inputs: S
 def _require_forwarding(candidates: _Candidates, address: IPAddress, inputs: ShareInputs) -> None:
     """Keep the nodes that have loaded their forwarding rules, after a steering probe has passed on each link."""
     health = inputs.cluster.health
-    candidates.require(lambda node: health[node].steers is not Steers.NO, "its speaker does not steer")
+    candidates.require(lambda node: health[node].steers is not Steers.NO, _DOES_NOT_STEER)
     candidates.require(lambda node: health[node].steers is Steers.READY, "its speaker is starting")
     candidates.require(lambda node: inputs.is_covered_by(_evidence(node, inputs).loaded, address.version), NOT_PROVEN)
 

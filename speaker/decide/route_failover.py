@@ -1,0 +1,27 @@
+"""Which Services have route failover, by the annotation of their BGPAdvertisements. bgp/advertising/outbidding.py does it."""
+
+from __future__ import annotations
+
+from config.eligibility import selecting
+from config.model import BgpAdvertisement, Config
+from speaker.decide import election
+from speaker.decide.world import Cluster, Service
+
+
+def is_wanted(config: Config) -> bool:
+    """Return whether any BGPAdvertisement has route failover."""
+    return any(advertisement.route_failover for advertisement in config.bgp_advertisements)
+
+
+def failover_advertisements(service: Service, config: Config) -> tuple[BgpAdvertisement, ...]:
+    """Return the BGPAdvertisements that give a Service route failover.
+
+    Their nodes and peers do not matter: a route without a MED from another advertisement would get all traffic.
+    """
+    annotated = [advertisement for advertisement in config.bgp_advertisements if advertisement.route_failover]
+    if not annotated:
+        return ()
+    pool = election.pool_for(service, Cluster(config))
+    if isinstance(pool, election.Ineligible):
+        return ()
+    return selecting(annotated, pool, service.labels)
