@@ -56,6 +56,8 @@ spec:
         - --entrypoints.web.address=:80
         - --entrypoints.web.asdefault
         - --entrypoints.tiers.address=:8000  # For lab/harness/two_tiers.py.
+        - --entrypoints.web.transport.lifecycle.requestacceptgracetimeout=0s
+        - --entrypoints.tiers.transport.lifecycle.requestacceptgracetimeout=0s
         - --providers.kubernetesingress
         - --api.insecure  # lab/cluster/stacked.py reads its list of Pods on port 8080.
         - --global.checknewversion=false
