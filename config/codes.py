@@ -1038,6 +1038,21 @@ _ALL: Final = (
         Symptom.TIMEOUT | Symptom.ROUTED_TIMEOUT,
     ),
     Code(
+        "LB240",
+        "The platform rules the recommended install out",
+        "Fast failover needs Kubernetes 1.30. Where Cilium 1.18 or older replaces kube-proxy, it can end all connections of a "
+        "Pod. OpenShift gets only the basic install.",
+        "Use the basic install: set the Helm value recommended.enabled to false.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB241",
+        "No kube-proxy",
+        "The CNI can replace kube-proxy, and no Pod or distribution shows one. Traffic steering then turns itself off.",
+        "Keep the recommended install, because fast failover still helps (docs/networks/cni.md#without-kube-proxy).",
+        Symptom.NONE,
+    ),
+    Code(
         "LB250",
         "A node in a strict network passes on packets to closed ports",
         "kube-proxy has no rule for a packet to a port that no Service has. If the external IP is outside the node's subnets, "
