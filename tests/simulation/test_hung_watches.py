@@ -32,7 +32,7 @@ async def delete_a_pod_unseen(stage):
 def test_a_cluster_ip_avoids_a_marked_pod_while_the_watch_of_kube_proxy_hangs():
     async def script(stage):
         nodes = stage.cluster.nodes
-        nodes["n1"].kube_proxy.is_watching = False
+        nodes["n1"].kube_proxy.informer.is_watching = False
         stage.cluster.power_off(nodes["n3"])
         await asyncio.sleep(45)
 

@@ -130,6 +130,8 @@ class Cell:
     mark_withheld: bool = False
     """Whether fast failover lacks a majority, or spares the Pod because no other node can serve one of its `Local` IPs."""
     strict_network: bool = False
+    reuses_ips: bool = False
+    """Whether the node's Pods get each other's old IPs after the event."""
 
     @property
     def inside(self) -> bool:
@@ -228,12 +230,22 @@ def _loses_one_api_server(cell: Cell) -> bool:
     return cell.cluster and cell.api_loss is ApiLoss.ONE_SERVER
 
 
-def _loses_api(cell: Cell) -> bool:
-    return cell.cluster and cell.api_loss is ApiLoss.ALL
-
-
 def _waits_for_api(cell: Cell) -> bool:
     return cell.needs_kubernetes and cell.api_loss is ApiLoss.ALL
+
+
+def _uses_old_pod_ips(cell: Cell) -> bool:
+    """Return whether requests go to a booted node's old Pod IPs until kube-proxy or the ingress controller has caught up."""
+    reaches_another_pod = cell.backends is not None and cell.reuses_ips
+    return cell.needs_kubernetes or reaches_another_pod
+
+
+def _returns_with_one_api_server(cell: Cell) -> bool:
+    return _uses_old_pod_ips(cell) and cell.api_loss is ApiLoss.ONE_SERVER
+
+
+def _returns_with_api(cell: Cell) -> bool:
+    return _uses_old_pod_ips(cell) and cell.api_loss is ApiLoss.ALL
 
 
 def _can_leave_bad_link(cell: Cell) -> bool:
@@ -296,7 +308,8 @@ LIMITS: Final = (
     Limit("Dead API server", _PODS_LOST, 74, 1.5, _loses_one_api_server),
     Limit("Dead API server, stateful", _PODS_LOST, 74, 74, lambda cell: _loses_one_api_server(cell) and cell.keeps_lost_pod),
     Limit("No API server", _PODS_LOST, 2, 2, _waits_for_api, plus_length=True),
-    Limit("Early boot, no API server", [Disruption.EARLY_BOOT], 10, 10, _loses_api),
+    Limit("Early boot, API server", [Disruption.EARLY_BOOT], 45, 45, _returns_with_one_api_server),
+    Limit("Early boot, no API server", [Disruption.EARLY_BOOT], 150, 150, _returns_with_api),
     # Links.
     Limit("Dead second link", [Disruption.DEAD_SECOND_LINK], 11, 11, lambda cell: cell.layer2),
     Limit("One-way link", [Disruption.ONE_WAY_LINK], 4.5, 4.5),

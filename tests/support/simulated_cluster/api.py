@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qsl
@@ -28,6 +28,9 @@ LATENCY_S: Final = (0.001, 0.015)
 """One way, including the server's work."""
 HANG_S: Final = (30.0, 45.0)
 """How long client-go keeps a connection to a dead server."""
+FIRST_BACKOFF_S: Final = 0.8
+MAX_BACKOFF_S: Final = 30.0
+"""Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 POOLED_S: Final = 15.0
 """How long aiohttp keeps an idle connection."""
 SLICES: Final = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
@@ -56,6 +59,11 @@ class ApiServer(FakeApi):
     @property
     def is_available(self) -> bool:
         return self.up and (self.stacked is None or self.stacked.is_available)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it runs, even if it is paused or cut off. Otherwise all watches have ended, and must list again."""
+        return self.up and (self.stacked is None or self.stacked.is_running)
 
     @property
     def has_leader(self) -> bool:
@@ -139,6 +147,8 @@ class Informer:
     def __init__(
         self, api: ApiServer, node: Node, *, by_service_ip: bool = False, hang_s: tuple[float, float] = HANG_S
     ) -> None:
+        self.is_watching = True
+        """False during a backoff, if keep_watching() runs."""
         self._api = api
         self._node = node
         self._by_service_ip = by_service_ip
@@ -149,9 +159,29 @@ class Informer:
         """Return when the program could make a request, or get the news of a watch."""
         api = self._api
         while True:
-            await api.world.until(lambda: api.up)
-            if await self._exchange() and api.up:
+            await api.world.until(lambda: api.up and self.is_watching)
+            if await self._exchange() and api.up and self.is_watching:
                 return
+
+    async def keep_watching(self, program: str) -> None:
+        """Back off after an outage. The first watch that reaches the API server fails too, and only the next attempt lists."""
+        api = self._api
+        while True:
+            await api.world.until(lambda: not api.is_running)
+            self.is_watching = False
+            waits_s = self._backoff_s(program)
+            while not api.is_running:  # noqa: ASYNC110 - The polling is what is modeled.
+                await asyncio.sleep(next(waits_s))
+            await asyncio.sleep(next(waits_s))
+            self.is_watching = api.is_running
+            api.world.wake()
+
+    def _backoff_s(self, program: str) -> Iterator[float]:
+        chance = self._api.world.chance(f"{program} backoff", self._node.name)
+        wait_s = FIRST_BACKOFF_S
+        while True:
+            yield wait_s * chance.uniform(1, 2)
+            wait_s = min(2 * wait_s, MAX_BACKOFF_S)
 
     async def _exchange(self) -> bool:
         api = self._api

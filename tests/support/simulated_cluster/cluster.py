@@ -181,7 +181,8 @@ class Cluster:
         node.kube_proxy.synced = False
         self.switch.changed()
 
-    def boot(self, node: Node, kube_proxy_late_s: float = 0) -> None:
+    def boot(self, node: Node, kube_proxy_late_s: float = 0, *, reuses_ips: bool = False) -> None:
+        self.control_plane.renew_sandboxes(node, reuses_ips=reuses_ips)
         if not node.powered:
             node.booted_at = self.world.now
         node.powered = True

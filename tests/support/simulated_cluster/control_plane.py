@@ -18,7 +18,7 @@ from tests.support.losses.allowed_losses import Backends
 from tests.support.simulated_cluster.api import SLICES, ApiServer
 from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import BACKEND, CLIENT_SUBNETS, FIRST, HOSTNAME, INGRESS, Document
-from tests.support.simulated_cluster.pods import SPEAKER, SYSTEM, Pod
+from tests.support.simulated_cluster.pods import SPEAKER, SYSTEM, Pod, pod_ips
 from tests.support.simulated_cluster.story import Layout
 from tests.support.simulated_cluster.world import World
 
@@ -52,7 +52,7 @@ class ControlPlane:
         self.pods: dict[str, Pod] = {}
         """By their paths."""
         self.pods_by_ip: dict[IPAddress, Pod] = {}
-        """Including those that are gone."""
+        """The last that has had each IP, even if it is gone."""
         self.services: tuple[ServiceView, ...] = ()
         self.revisions = dict.fromkeys(("mail", "dns", "web", INGRESS, BACKEND, SPEAKER), 0)
         self.mail_prefers = nodes[layout.mail_on]
@@ -105,6 +105,18 @@ class ControlPlane:
 
     def pods_of(self, workload: str, node: Node | None = None) -> list[Pod]:
         return [pod for pod in self.pods.values() if pod.workload == workload and node in {None, pod.node}]
+
+    def renew_sandboxes(self, node: Node, *, reuses_ips: bool) -> None:
+        """Choose the IPs that a node's Pods get after its boot: unused ones, or each the old ones of the next Pod."""
+        pods = [pod for pod in self.pods.values() if pod.node is node and pod.workload != SPEAKER]
+        stopped = [pod for pod in pods if pod.container is not None and not pod.runs]
+        for pod, next_pod in zip(stopped, stopped[1:] + stopped[:1], strict=True):
+            ips = next_pod.ips if reuses_ips else pod_ips(node, next(self._numbers))
+            self.pods[pod.path] = pod.after_boot(ips)
+
+    def start_sandbox(self, pod: Pod) -> None:
+        pod.sandbox_boot = pod.node.boots
+        self.pods_by_ip |= dict.fromkeys(pod.ips.values(), pod)
 
     def delete(self, pod: Pod) -> None:
         """Ask a Pod to terminate."""
@@ -193,7 +205,6 @@ class ControlPlane:
         created = self._api.create(pod.collection, pod.document())
         pod.uid = msgspec.json.decode(created)["metadata"]["uid"]
         self.pods[pod.path] = pod
-        self.pods_by_ip |= dict.fromkeys(pod.ips.values(), pod)
         self._world.note("Pod", f"{pod} is created")
 
     def _sync_deployment(self) -> None:
@@ -237,8 +248,8 @@ class ControlPlane:
             pods = [pod for pod in self.pods_of(spec["selector"]["app"]) if pod.container is not None]
             self._write_slices(service, pods)
             ips = tuple(ip_address(entry["ip"]) for entry in service["status"]["loadBalancer"].get("ingress", ()))
-            ready = tuple(pod for pod in pods if pod.ready_in_api and not pod.deleted)
-            terminating = tuple(pod for pod in pods if pod.ready_in_api and pod.deleted)
+            ready = tuple(pod.as_reported for pod in pods if pod.ready_in_api and not pod.deleted)
+            terminating = tuple(pod.as_reported for pod in pods if pod.ready_in_api and pod.deleted)
             port = spec["ports"][0]["port"]
             health_port = spec.get("healthCheckNodePort", 0)
             cluster_ips = tuple(ip_address(text) for text in spec["clusterIPs"] if text != "None")
@@ -248,7 +259,7 @@ class ControlPlane:
 
     def _write_slices(self, service: Document, pods: list[Pod]) -> None:
         name = service["metadata"]["name"]
-        endpoints = tuple((pod, pod.ready_in_api, pod.deleted) for pod in pods)
+        endpoints = tuple((pod.as_reported, pod.ready_in_api, pod.deleted) for pod in pods)
         if self._endpoints.get(name) == endpoints:
             return
         self._endpoints[name] = endpoints
@@ -293,7 +304,7 @@ def _is_ready(document: Document) -> bool:
 
 def _endpoint(pod: Pod, version: int) -> Document:
     return {
-        "addresses": [str(pod.ips[version])],
+        "addresses": [str(pod.as_reported.ips[version])],
         "nodeName": pod.node.name,
         "conditions": {"ready": pod.ready_in_api and not pod.deleted, "serving": pod.ready_in_api, "terminating": pod.deleted},
         "targetRef": {"kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid},

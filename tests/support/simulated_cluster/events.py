@@ -212,7 +212,7 @@ class Player:
         has_backends = any(map(self._is_backend, self._control_plane.pods_of(plan.BACKEND, node)))
         self._next_step(Disruption.EARLY_BOOT if has_endpoints or has_backends else Disruption.BOOT)
         node.routes_late_s = event.routes_late_s
-        await self._boot(node, event.kube_proxy_late_s, event.first_sync_s)
+        await self._boot(node, event.kube_proxy_late_s, event.first_sync_s, reuses_ips=event.reuses_ips)
 
     def _is_endpoint(self, pod: Pod) -> bool:
         """kube-proxy follows the API server a moment later."""
@@ -224,8 +224,8 @@ class Player:
         proxies = [proxy.container for proxy in self._control_plane.pods_of(plan.INGRESS) if proxy.runs]
         return any(pod in proxy.endpoints for proxy in proxies)
 
-    async def _boot(self, node: Node, kube_proxy_late_s: float, first_sync_s: float) -> None:
-        self._cluster.boot(node, kube_proxy_late_s)
+    async def _boot(self, node: Node, kube_proxy_late_s: float, first_sync_s: float, *, reuses_ips: bool = False) -> None:
+        self._cluster.boot(node, kube_proxy_late_s, reuses_ips=reuses_ips)
         proxy = node.kube_proxy
         proxy.first_sync_s = first_sync_s
         await self._world.until(lambda: proxy.synced or proxy.process.exited)

@@ -20,6 +20,10 @@ POD_CIDR_UNUSED: Final = 0.25
 NO_GATEWAY: Final = 0.15
 INGRESS_SITE: Final = 0.2
 """How often a site has an ingress controller, and its control plane on the nodes."""
+ONE_SERVER: Final = 0.5
+"""How often such a site has a single server, as in stock k3s, although it has more than two nodes."""
+REUSED_IPS: Final = 0.2
+"""How often a node's Pods get each other's old IPs after a boot."""
 STRICT_NETWORK: Final = 0.2
 """How often a site has the setting for a strict network, with either install."""
 SHARED_UPLINK: Final = 0.35
@@ -54,9 +58,11 @@ def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
     events = tuple(_perhaps_harmless(event, layout, site_chance) for event in events)
     shutdown_chance = random.Random(f"shutdown {seed}")
     events = tuple(_with_length_of_shutdown(event, shutdown_chance) for event in events)
+    reuse_chance = random.Random(f"reuse {seed}")
+    events = tuple(_perhaps_reusing_ips(event, reuse_chance) for event in events)
     ingress_chance = random.Random(f"ingress {seed}")
     if ingress_chance.random() < INGRESS_SITE:
-        layout = _with_ingress(layout, ingress_chance)
+        layout = _with_ingress(layout, events, ingress_chance)
     if random.Random(f"strict {seed}").random() < STRICT_NETWORK:
         layout = replace(layout, strict_network=True)
     return Story(sequential=sequential, seed=seed, layout=layout, events=events)
@@ -68,13 +74,22 @@ def _with_length_of_shutdown(event: Event, chance: random.Random) -> Event:
     return event
 
 
-def _with_ingress(layout: Layout, chance: random.Random) -> Layout:
-    """Add an IP for an ingress controller, and put the control plane on three nodes, or on one if there are fewer."""
+def _perhaps_reusing_ips(event: Event, chance: random.Random) -> Event:
+    if isinstance(event, story.Downtime):
+        return replace(event, reuses_ips=chance.random() < REUSED_IPS)
+    return event
+
+
+def _with_ingress(layout: Layout, events: tuple[Event, ...], chance: random.Random) -> Layout:
+    """Add an IP for an ingress controller, and put the control plane on three nodes, or on one that reboots if any does."""
     present = [name for name in layout.node_names if name not in layout.absent]
     control_plane = chance.sample(present, 3 if len(present) >= 3 else 1)
     policy = chance.choice(("Local", "Local", "Cluster"))
     ip = Ip(host=_free_host(layout), mode=chance.choice(layout.ips).mode, policy=policy, workloads=(plan.INGRESS,))
     (backends,) = chance.choices(list(Backends), weights=(4, 1, 1))
+    if chance.random() < ONE_SERVER:
+        rebooting = [event.node for event in events if isinstance(event, story.Downtime) and event.node in present]
+        control_plane = (rebooting or control_plane)[:1]
     return replace(layout, ips=(*layout.ips, ip), backends=backends, control_plane=tuple(control_plane))
 
 

@@ -36,19 +36,21 @@ class IngressContainer(ServerContainer):
         self._path = path
         self._has_synced = False
         self._ports = count(1024)
-        self._process.spawn(self._watch(Informer(api, pod.node, by_service_ip=True)))
+        self.informer = Informer(api, pod.node, by_service_ip=True)
+        self._process.spawn(self._watch())
 
     def is_ready(self) -> bool:
         return self._has_synced
 
-    async def _watch(self, informer: Informer) -> None:
+    async def _watch(self) -> None:
         chance = self._world.chance("ingress", self.pod.node.name)
         if late_s := self.pod.node.routes_late_s:
             self.pod.node.routes_late_s = 0
             self._has_synced = True
             await asyncio.sleep(late_s)
+        self._process.spawn(self.informer.keep_watching("ingress"))
         while True:
-            await informer.wait()
+            await self.informer.wait()
             endpoints = self._current_endpoints()
             await asyncio.sleep(chance.uniform(*RELOAD_S))
             self.endpoints = endpoints

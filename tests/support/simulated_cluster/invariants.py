@@ -65,6 +65,9 @@ class Invariants:
             return
         if self._cluster.layout.backends is not Backends.DEPLOYMENT or trip.pod.workload != BACKEND:
             self._report_redirect(Breach.REDIRECTS_TO_OTHER, node, flow)
+        owner = self._cluster.control_plane.pods_by_ip[flow.address]
+        if owner.workload != trip.pod.workload and owner.runs and owner.vouched_for:
+            self._report_redirect(Breach.REDIRECTS_REUSED_IP, node, flow)
         stranger = Pod("client", CLIENT_POD_NUMBER, node, 0).ips[version]
         from_stranger = Flow(flow.protocol, flow.state, stranger, flow.client_port, flow.address, flow.port)
         table = node.tables.get("inet")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from functools import partial
 from ipaddress import ip_address
 from typing import Final
@@ -21,9 +20,6 @@ from tests.support.simulated_cluster.world import World
 MIN_SYNC_PERIOD_S: Final = 1.0
 SYNC_S: Final = (0.03, 0.3)
 RESPONSE_S: Final = 0.001
-FIRST_BACKOFF_S: Final = 0.8
-MAX_BACKOFF_S: Final = 30.0
-"""Of client-go's watches. Each wait is twice the one before, and jitter makes it up to twice as long again."""
 HEALTHY: Final = b'{"lastUpdated":"2026-01-01T00:00:00Z","nodeEligible":true,"healthy":true,"status":{"IPv4":{},"IPv6":{}}}'
 CONFIG: Final = (
     b'{"kubeproxy.config.k8s.io":{"Linux":{"MasqueradeAll":false},"DetectLocal":{"ClusterCIDRs":["10.244.0.0/16"]}}}'
@@ -57,11 +53,10 @@ class KubeProxy:
         """How much longer it is healthy without rules. Set it right after the boot."""
         self.own_ports = [HEALTHZ_PORT, METRICS_PORT] if health_port else []
         self.is_listening = True
-        self.is_watching = True
+        self.informer = Informer(api, node)
         self.process = node.start_process("kube-proxy")
         self._world = world
         self._api = api
-        self._informer = Informer(api, node)
         self._control_plane = control_plane
         self._node = node
         self._has_started = False
@@ -91,8 +86,8 @@ class KubeProxy:
 
     async def _run(self, late_s: float) -> None:
         await asyncio.sleep(late_s)
-        self.process.spawn(self._keep_watching())
-        await self._informer.wait()
+        await self.informer.wait()
+        self.process.spawn(self.informer.keep_watching("kube-proxy"))
         self._has_started = True
         if self.first_sync_s:
             self._world.note(self.process.name, "has started, and has no rules yet")
@@ -101,8 +96,7 @@ class KubeProxy:
         services = None
         while True:
             await self._world.until(partial(self._has_news, services))
-            await self._informer.wait()
-            await self._world.until(lambda: self.is_watching)
+            await self.informer.wait()
             services = self._control_plane.services
             api_servers = self._api.endpoints
             took_s = chance.uniform(*SYNC_S)
@@ -113,25 +107,6 @@ class KubeProxy:
 
     def _has_news(self, seen: tuple[ServiceView, ...] | None) -> bool:
         return self._control_plane.services is not seen or self._api.endpoints != self.api_servers
-
-    async def _keep_watching(self) -> None:
-        """After an outage of the API server, the first watch that reaches it fails too, and only the next attempt lists."""
-        while True:
-            await self._world.until(lambda: not self._api.up)
-            self.is_watching = False
-            waits_s = self._backoff_s()
-            while not self._api.up:  # noqa: ASYNC110 - The polling is what is modeled.
-                await asyncio.sleep(next(waits_s))
-            await asyncio.sleep(next(waits_s))
-            self.is_watching = self._api.up
-            self._world.wake()
-
-    def _backoff_s(self) -> Iterator[float]:
-        chance = self._world.chance("kube-proxy backoff", self._node.name)
-        wait_s = FIRST_BACKOFF_S
-        while True:
-            yield wait_s * chance.uniform(1, 2)
-            wait_s = min(2 * wait_s, MAX_BACKOFF_S)
 
     def _program(self, services: tuple[ServiceView, ...]) -> None:
         self.rules = {}

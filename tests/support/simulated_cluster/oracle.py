@@ -24,7 +24,13 @@ OUTAGE_GAP_S: Final = 3.0
 """After this time without a failure, an outage is over."""
 _CUTS_NODE_OFF: Final = frozenset({Disruption.DEAD_LINK, Disruption.DEAD_SECOND_LINK, Disruption.ONE_WAY_LINK, *BAD_LINKS})
 _NEVER_ALLOWED: Final = frozenset(
-    {Breach.DOES_NOT_RECORD, Breach.RECORDS_OWN_CLIENT, Breach.REDIRECTS_TO_OTHER, Breach.REDIRECTS_STRANGER}
+    {
+        Breach.DOES_NOT_RECORD,
+        Breach.RECORDS_OWN_CLIENT,
+        Breach.REDIRECTS_TO_OTHER,
+        Breach.REDIRECTS_REUSED_IP,
+        Breach.REDIRECTS_STRANGER,
+    }
 )
 """A speaker can avoid these alone, whatever the others believe."""
 

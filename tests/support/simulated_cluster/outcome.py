@@ -56,6 +56,7 @@ class Breach(Enum):
     RECORDS_OWN_CLIENT = "Own connections", "has a connection of its own client in its sets"
     TURNS_AWAY = "Outdated rules", "has no speaker, and passes a new connection to a node that cannot serve it"
     REDIRECTS_TO_OTHER = "Narrow redirects", "redirects a connection to a Pod that no other can replace"
+    REDIRECTS_REUSED_IP = "Narrow redirects", "redirects a connection to an IP that a Pod of another workload has got"
     REDIRECTS_STRANGER = "Narrow redirects", "redirects a connection from a Pod that is no endpoint of a LoadBalancer Service"
 
     def __init__(self, invariant: str, deed: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import Final, Protocol
 
@@ -27,9 +27,16 @@ class Container(Protocol):
     def kill(self) -> None: ...
 
 
+def pod_ips(node: Node, number: int) -> dict[int, IPAddress]:
+    return {4: ip_address(f"198.18.{node.number}.{number}"), 6: ip_address(f"2001:db8:198:{node.number}::{number}")}
+
+
 @dataclass(eq=False)
 class Pod:
-    """`workload` is one of the story's, or SPEAKER."""
+    """`workload` is one of the story's, or SPEAKER.
+
+    A boot gives a Pod a new sandbox with other IPs, and that is a new object. The old one stays in outdated rules.
+    """
 
     workload: str
     number: int
@@ -48,11 +55,26 @@ class Pod:
     vouched_for: bool = False
     """Whether the kubelet has reported it as ready since its container started."""
 
-    ips: dict[int, IPAddress] = field(init=False)
+    ips: dict[int, IPAddress] = field(default_factory=dict)
+    sandbox_boot: int | None = None
+    """In which of its node's boots it has got its IPs."""
+    before_boot: Pod | None = None
+    """What the API server shows until the kubelet has reported the new sandbox."""
 
     def __post_init__(self) -> None:
-        node = self.node.number
-        self.ips = {4: ip_address(f"198.18.{node}.{self.number}"), 6: ip_address(f"2001:db8:198:{node}::{self.number}")}
+        self.ips = self.ips or pod_ips(self.node, self.number)
+
+    def after_boot(self, ips: dict[int, IPAddress]) -> Pod:
+        """Return this Pod in a new sandbox."""
+        return replace(self, ips=ips, sandbox_boot=None, before_boot=self.as_reported)
+
+    @property
+    def as_reported(self) -> Pod:
+        return self.before_boot or self
+
+    @property
+    def has_its_ips(self) -> bool:
+        return self.sandbox_boot == self.node.boots and not self.finished
 
     def __repr__(self) -> str:
         return f"{self.name} on {self.node}"
@@ -89,5 +111,5 @@ class Pod:
         condition = {"type": "Ready", "status": str(self.ready)}
         if self.container is None:
             return {"phase": "Pending", "conditions": [condition]}
-        ip = FIRST.address(self.node.name, 4) if self.workload == SPEAKER else self.ips[4]
+        ip = FIRST.address(self.node.name, 4) if self.workload == SPEAKER else self.as_reported.ips[4]
         return {"phase": "Running", "podIP": str(ip), "conditions": [condition]}

@@ -15,8 +15,9 @@ from tests.support.simulated_cluster.story import Layout
 from tests.support.simulated_cluster.switch import FIRST_RETRANSMISSION_S, LONGEST_WAIT_S, Host, Switch, loss_between
 from tests.support.simulated_cluster.world import World
 
-START_S: Final = 5.0
-"""From a boot until the node's etcd and API server answer."""
+QUICKEST_START_S: Final = 4.0
+START_S: Final = 30.0
+"""The range of the time from a boot until the node's etcd and API server answer."""
 DIAL_S: Final = 3.0
 """How long it takes until a connection to a silent server has failed."""
 RENEW_S: Final = 10.0
@@ -65,6 +66,11 @@ class StackedControlPlane:
         return bool(self._serving)
 
     @property
+    def is_running(self) -> bool:
+        """Whether a majority of the servers runs, even if nobody reaches them."""
+        return 2 * len(self._running) > len(self.members)
+
+    @property
     def has_leader(self) -> bool:
         return self._leader in self._serving
 
@@ -78,7 +84,8 @@ class StackedControlPlane:
 
     def boot(self, node: Node) -> None:
         if node in self.members and node not in self._running:
-            self._world.after(START_S, self._start, node, node.boots)
+            start_s = self._world.chance("API server start", node.name).uniform(QUICKEST_START_S, START_S)
+            self._world.after(start_s, self._start, node, node.boots)
 
     def _start(self, node: Node, boots: int) -> None:
         if boots == node.boots:

@@ -15,6 +15,7 @@ from tests.support.simulated_cluster.events import Player
 from tests.support.simulated_cluster.invariants import Invariants
 from tests.support.simulated_cluster.meter import Meter
 from tests.support.simulated_cluster.outcome import Finding, Outcome
+from tests.support.simulated_cluster.plan import INGRESS
 from tests.support.simulated_cluster.steps import StepLog
 from tests.support.simulated_cluster.story import Event, Layout
 from tests.support.simulated_cluster.world import Line, World
@@ -99,12 +100,13 @@ class Stage:
             self.outcome.add(finding)
 
     async def _wait_for_kubernetes(self) -> None:
-        """Wait for the end of hanging watches, of kube-proxy's backoff, and of all rollouts."""
+        """Wait for the end of hanging watches, of client-go's backoff, and of all rollouts."""
         control_plane = self.cluster.control_plane
         if stacked := self.cluster.stacked:
             await self.world.until(lambda: stacked.is_settled, RECOVERY_AFTER_API_OUTAGE_S - RECOVERY_S)
-        proxies = [node.kube_proxy for node in control_plane.nodes]
-        await self.world.until(lambda: all(proxy.is_watching for proxy in proxies), RECOVERY_AFTER_API_OUTAGE_S - RECOVERY_S)
+        programs = [node.kube_proxy for node in control_plane.nodes]
+        programs += [pod.container for pod in control_plane.pods_of(INGRESS) if pod.runs]
+        await self.world.until(lambda: all(program.informer.is_watching for program in programs), RECOVERY_AFTER_API_OUTAGE_S)
         if not await self.world.until(control_plane.has_started_all_pods, SETTLE_S):
             self.outcome.add(Finding("no recovery: a rollout does not end", "a Pod is outdated or not ready", self._now))
 

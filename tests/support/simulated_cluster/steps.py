@@ -11,7 +11,7 @@ from tests.support.simulated_cluster import reach
 from tests.support.simulated_cluster.cluster import Cluster, Service
 from tests.support.simulated_cluster.outcome import Step
 from tests.support.simulated_cluster.plan import FIRST, INGRESS, MODES
-from tests.support.simulated_cluster.story import Event
+from tests.support.simulated_cluster.story import Downtime, Event
 
 _NOBODY_IS_AWAY: Final = frozenset({Disruption.PLANNED, Disruption.POD_CRASH, Disruption.SESSION_REFUSED})
 
@@ -80,6 +80,7 @@ class StepLog:
             repeated=self._now - self._last_absence_at < REPEAT_S,
             backends=cluster.layout.backends if service.workload == INGRESS else None,
             api_loss=_api_loss(cluster.layout.control_plane, event),
+            reuses_ips=isinstance(event, Downtime) and event.reuses_ips,
             mark_withheld=self._is_mark_withheld(service, event),
         )
 

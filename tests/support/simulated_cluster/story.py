@@ -229,6 +229,8 @@ class Downtime(Event, frozen=True, kw_only=True):
     first_sync_s: float = 0
     routes_late_s: float = 0
     """For how long its ingress controller is ready without routes, like Traefik if it starts before kube-proxy."""
+    reuses_ips: bool = False
+    """Whether its Pods get each other's old IPs, as if the CNI had lost its state. Otherwise they get unused ones."""
 
     aftermath_s: ClassVar[float] = 8
 
