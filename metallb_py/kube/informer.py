@@ -38,6 +38,9 @@ LONG_WATCH_S: Final = (240.0, 480.0)
 SHORT_WATCH_S: Final = 2.0
 """The length of the watches while a reader must notice a hang within seconds."""
 SHORT_WATCH_GRACE_S: Final = 1.0
+"""How late the end of a short watch may be, beyond the time that the server took to open it."""
+SLOWEST_OPENING_S: Final = 5.0
+"""A server that takes longer to open a short watch counts as hung."""
 BOOKMARK_LIMIT_S: Final = 75.0
 """A server that has sent a bookmark sends one every minute. Without the next one, the watch is started again."""
 VERSION_CHECK_S: Final = 300.0
@@ -124,6 +127,7 @@ class Reflector(Generic[T]):
         """When a short watch should have ended, if none has since."""
         self._server_is_down = False
         """Whether the server has been unavailable, and has served no request since."""
+        self._server_returned_at = -inf
         self._watching: asyncio.Timeout | None = None
         self._last_logged: tuple[Outcome, float] | None = None
 
@@ -222,6 +226,20 @@ class Reflector(Generic[T]):
         """
         return not self._server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
 
+    def server_was_down_at(self, now: float) -> float:
+        """Return the last time at which the API server was unavailable: `now` if it is, and minus infinity if it never was."""
+        return now if self._server_is_down else self._server_returned_at
+
+    def _server_has_answered(self) -> None:
+        if self._server_is_down:
+            self._server_is_down = False
+            self._server_returned_at = asyncio.get_running_loop().time()
+
+    def _postpone_overdue(self, until: float) -> None:
+        """Give a short watch until then, because the server has shown that it works. One that is overdue must end first."""
+        if self._uses_short_watches and asyncio.get_running_loop().time() < self._overdue_at:
+            self._overdue_at = until
+
     def _force_relist(self) -> None:
         """Force a relist, ending any running watch."""
         self._list_next = True
@@ -266,7 +284,7 @@ class Reflector(Generic[T]):
                     "changes_were_missed", **self._log_fields(), because="the watch was stale or the API server unreachable"
                 )
         self.freshness.last_seen_at = asyncio.get_running_loop().time()
-        self._server_is_down = False
+        self._server_has_answered()
         self._listed_since = started
         self._listed.set()
 
@@ -288,18 +306,22 @@ class Reflector(Generic[T]):
             batched=self._batched,
             **self._scope,
         )
-        ends_at = loop.time() + int(self.freshness.watch_s)
+        asked_at = loop.time()
+        ends_at = asked_at + int(self.freshness.watch_s)
         if self._uses_short_watches:
-            self._overdue_at = min(self._overdue_at, ends_at + SHORT_WATCH_GRACE_S)
+            self._overdue_at = min(self._overdue_at, asked_at + SLOWEST_OPENING_S)
         silent_since = inf
         try:
             async with asyncio.timeout(None) as self._watching, watch as events:
                 self._opened = True
-                self._server_is_down = False
+                self._server_has_answered()
                 self._log_recovery()
                 silent_since = loop.time()
+                grace_s = SHORT_WATCH_GRACE_S + silent_since - asked_at
+                self._postpone_overdue(silent_since + SHORT_WATCH_S + grace_s)
                 async for event in events:
                     silent_since = loop.time()
+                    self._postpone_overdue(max(self._overdue_at, silent_since + grace_s))
                     if self._list_next or self._reopen_next:
                         return
                     self._apply(event)

@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 
 from config.model import NodeName
 from metallb_py.kernel.netfilter.flows import FlowGroup
+from speaker.avoidance.lost_endpoints import real_node
 from speaker.avoidance.node_conditions import NOT_FORWARDING, SILENT
 from speaker.avoidance.redirects import Redirects
 from speaker.decide.peer_table import PeerTable
@@ -75,6 +76,6 @@ def _flows_to(due: set[_NodeAndProtocol], redirects: Redirects) -> set[FlowGroup
     """Return the flows to avoided endpoints whose node and protocol are in `due`."""
     flows: set[FlowGroup] = set()
     for (frontend_or_client, endpoint_ip), node in redirects.all_flows.items():
-        if (node, frontend_or_client.protocol) in due:
+        if (real_node(node), frontend_or_client.protocol) in due:
             flows.add((frontend_or_client, endpoint_ip))
     return flows

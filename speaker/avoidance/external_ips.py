@@ -12,6 +12,7 @@ changed are computed again, and in batches, between which the speaker can answer
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
@@ -21,6 +22,7 @@ from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import EndpointSlice
 from speaker.avoidance import service_redirects
 from speaker.avoidance.endpoint_slices import Caches, endpoints_in, has_ready_endpoint
+from speaker.avoidance.lost_endpoints import is_former
 from speaker.avoidance.redirect_expiry import RedirectExpiry
 from speaker.avoidance.redirects import Redirects
 from speaker.avoidance.service_redirects import ServiceRedirects
@@ -45,7 +47,7 @@ class ExternalIpPlanner:
         self.pending: dict[ServiceKey, None] = {}
         """The queue of Services whose redirects may be out of date."""
         self.expiry = RedirectExpiry()
-        """A Service's redirect around a node *expires* a minute after its last endpoint there has stopped being ready."""
+        """A Service's redirect around a node *expires* when kube-proxy can have dropped its endpoints there."""
         self._caches = caches
         self._world = World(NodeName(""))
         self._troubled: AbstractSet[NodeName] = frozenset()
@@ -59,14 +61,20 @@ class ExternalIpPlanner:
         """Whether `_by_service` has changed since work() last returned it."""
 
     def observe(
-        self, world: World, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName], now: float = 0.0
+        self,
+        world: World,
+        changed: AbstractSet[ServiceKey],
+        troubled: AbstractSet[NodeName],
+        now: float = 0.0,
+        backoff_ends_at: float = -math.inf,
     ) -> set[str | None]:
         """Queue the Services that have `changed`, or whose redirect has expired.
 
-        `troubled` has the nodes that are missing, failed or unreliable. Return those with an endpoint that kube-proxy may use.
+        Return those of the `troubled` nodes that have an endpoint which kube-proxy may use; see redirect_expiry.py.
         """
         expired_before = self.expiry.expired
         self._update_expiry(changed, troubled, now)
+        self.expiry.expire(now, backoff_ends_at)
         if self.expiry.expired is not expired_before:
             newly_expired_or_revived = self.expiry.expired ^ expired_before
             changed = changed | {key for key, _node in newly_expired_or_revived}
@@ -83,7 +91,6 @@ class ExternalIpPlanner:
             changed = {*changed, *self._caches.services_with_slices()}
         for key in changed:
             self.expiry.observe(key, self._caches.cached_service(key), self._caches.slices_of(key), troubled, now)
-        self.expiry.expire(now)
 
     def avoid(
         self, failed: AbstractSet[NodeName], doubtful: Sequence[AbstractSet[NodeName]] = (), booted: Sequence[NodeName] = ()
@@ -141,7 +148,8 @@ class ExternalIpPlanner:
         result = service_redirects.redirects_of(service, load_balancer.addresses, slices, avoided | booted, before)
         if result is None:
             return None
-        avoids_only_booted_nodes = avoided.isdisjoint(result.redirects.flows.values())
+        nodes_with_endpoints = avoided.intersection(result.redirects.flows.values())
+        avoids_only_booted_nodes = all(map(is_former, nodes_with_endpoints))
         if avoids_only_booted_nodes:  # Such a node probably works, so these rules end sooner if the speaker hangs.
             result.redirects.precautionary.update(result.redirects.backends)
         return result

@@ -2,19 +2,22 @@
 
 Example: while node c was dead, an ingress controller's connections to the Pod 10.0.3.7 were redirected to another Pod. Such a
 connection keeps its DNAT when the rule is gone, so after c's return it would still lead to the other Pod.
-Deleting its conntrack entry makes the ingress controller connect again.
+Deleting its conntrack entry makes the ingress controller connect again. That is urgent if a new Pod has got 10.0.3.7, because
+the ingress controller would use the same connection for that Pod's requests.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from collections.abc import Set as AbstractSet
 from typing import Final
 
+from config.model import IPAddress
 from metallb_py.kernel.host import Conntrack
 from speaker.avoidance.kernel import AvoidanceKernel
 from speaker.avoidance.redirects import PodRedirects
-from speaker.avoidance.stale_pod_flows import StalePodFlows
+from speaker.avoidance.stale_pod_flows import PodFlows, StalePodFlows
 from speaker.decide.peer_table import PeerTable
 from speaker.inputs.observe import Observer
 from speaker.rule_loading.job import Job
@@ -41,40 +44,47 @@ class FlowCleaner:
         self._flows = StalePodFlows(observer)
         self._has_inherited = False
         """Whether conntrack has been searched once for the redirected flows that a previous speaker has left."""
+        self._now = asyncio.get_running_loop().time
+        self._due_since: dict[PodFlows, float] = {}
+        self._reused_ips: AbstractSet[IPAddress] = frozenset()
+        kernel.on_redirects_loaded.append(self._wake_if_needed)
 
-    def follow(self, redirects: PodRedirects) -> None:
+    def follow(self, redirects: PodRedirects, reused_ips: AbstractSet[IPAddress] = frozenset()) -> None:
         """Record the current redirects of Pod IPs, to delete their flows when they end.
 
-        Call it at every step of the Avoider.
+        Call it at every step of the Avoider. The flows to `reused_ips`, which a new Pod may have, get no grace period.
         """
         self._flows.follow(redirects)
+        self._reused_ips = reused_ips
+        self._wake_if_needed()
+
+    def _wake_if_needed(self) -> None:
         if not self._has_inherited or not self._flows.is_empty:
             self.job.wake.set()
 
-    async def _clean(self) -> None:
+    async def _clean(self) -> float | None:
         knows_cluster = bool(self._observer.world.cluster.nodes)
         controls_rules = self._kernel.checked.is_set() and not self._kernel.problem
         if not knows_cluster or not controls_rules:
-            return
+            return None
         if not self._has_inherited:
             translations = await self._conntrack.translations()
             with self._observer.failures.isolate("traffic steering", "looking for earlier redirects"):
                 self._flows.inherit(translations, self._observer.world)
             self._has_inherited = True
-        if not self._flows.is_empty:
-            await self._delete_due()
-            self.job.wake.set()
+        await self._delete_due()
+        return None if self._flows.is_empty else self._now() + POLL_S
 
     async def _delete_due(self) -> None:
-        """Delete the flows that are due both before and after a grace period, and whose rule is no longer loaded."""
+        """Delete the flows whose rule is no longer loaded, if they have been due for the grace period or their IP is reused."""
+        now = self._now()
         due = self._flows.due(self._observer.world, self._peers)
-        if not due:
-            await asyncio.sleep(POLL_S)
-            return
-        await asyncio.sleep(GRACE_S)
-        due &= self._flows.due(self._observer.world, self._peers)
+        self._due_since = {flows: self._due_since.get(flows, now) for flows in due}
+        to_delete = {flows for flows, since in self._due_since.items() if now >= since + GRACE_S}
+        if self._reused_ips:
+            to_delete |= self._flows.ended(self._reused_ips)
         still_loaded = self._kernel.redirects_loaded.pods.backends
-        unloaded = {(frontend, address) for frontend, address in due if frontend not in still_loaded}
+        unloaded = {(frontend, address) for frontend, address in to_delete if frontend not in still_loaded}
         if unloaded:
             await self._conntrack.delete_flows(unloaded)
             self._flows.forget(unloaded)

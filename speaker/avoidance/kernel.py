@@ -46,7 +46,8 @@ class _Rules(NamedTuple):
 
 
 def _rules_for(redirects: Redirects, pod_networks: tuple[Network, ...]) -> _Rules:
-    return _Rules(redirects.all_backends, redirects.all_own_only, pod_networks, redirects.pods.pairs, redirects.precautionary)
+    pairs = redirects.pods.pairs
+    return _Rules(redirects.all_backends, redirects.all_own_only, pod_networks, pairs, redirects.all_precautionary)
 
 
 class AvoidanceKernel:

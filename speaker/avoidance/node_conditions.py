@@ -14,12 +14,14 @@ Two more words each cover several cases:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
 from config.model import NodeName
-from speaker.avoidance.reboot_stages import Stage
+from speaker.avoidance.lost_endpoints import Absences, real_node
+from speaker.avoidance.reboot_stages import Stage, health_of, waits_for_kube_proxy
 from speaker.avoidance.reboots import Reboots
 from speaker.decide.health import UNRELIABLE_LINK, Check, Fault
 from speaker.decide.peer_table import Host, PeerTable
@@ -29,6 +31,7 @@ from speaker.decide.world import World
 SILENT: Final = "does not respond"
 NOT_FORWARDING: Final = "does not forward"
 UNRELIABLE: Final = "has an unreliable link"
+LOST_PODS: Final = "has lost Pods"
 
 
 class AvoidedNodes(NamedTuple):
@@ -45,6 +48,8 @@ class AvoidedNodes(NamedTuple):
     """The nodes whose speaker has stopped, with no other sign of a shutdown."""
     booted: list[NodeName]
     """The nodes that have just booted, the latest first."""
+    former: AbstractSet[NodeName]
+    """The former nodes of lost_endpoints.py, which have the endpoints that are gone."""
 
 
 class NodeConditions:
@@ -57,7 +62,9 @@ class NodeConditions:
         self._failed: dict[NodeName, str] = {}
         """The nodes that seem to have failed, each with SILENT or NOT_FORWARDING."""
 
-    def observe(self, world: World, peers: PeerTable, in_use: AbstractSet[str | None], now: float) -> None:
+    def observe(
+        self, world: World, peers: PeerTable, in_use: AbstractSet[str | None], now: float, backoff_ends_at: float = -math.inf
+    ) -> None:
         """Update the conditions from the health reports in `world` and the probe results in `peers`.
 
         `in_use` has the missing or failed nodes with an endpoint that kube-proxy may still use.
@@ -70,7 +77,7 @@ class NodeConditions:
         still_unreliable = self.unreliable & probed
         self.unreliable = _with_unreliable_link(world) | still_unreliable
 
-        self.reboots.step(world, peers, in_use, now)
+        self.reboots.step(world, peers, in_use, now, backoff_ends_at)
         self.missing_or_failed = {*self._failed, *probed, *self.reboots.nodes(Stage.OFF)}
 
     @property
@@ -78,8 +85,22 @@ class NodeConditions:
         """Whether no node is missing, failed, unreliable or in a reboot."""
         return not (self.missing_or_failed or self.unreliable or self.reboots.stages)
 
+    @property
+    def absences(self) -> Absences:
+        """The nodes whose Pods may have stopped."""
+        silent = {node for node, reason in self._failed.items() if reason == SILENT}
+        down = silent | self.reboots.nodes(Stage.SHUTTING_DOWN)
+        booted = self.reboots.nodes(Stage.BOOTING, Stage.BOOTED) - down
+        return Absences(down, self.missing_or_failed, booted)
+
     def nodes_to_avoid(
-        self, world: World, peers: PeerTable, in_use: AbstractSet[str | None], *, watch_is_stale: bool
+        self,
+        world: World,
+        peers: PeerTable,
+        in_use: AbstractSet[str | None],
+        former: AbstractSet[NodeName],
+        *,
+        watch_is_stale: bool,
     ) -> AvoidedNodes:
         """Return the nodes to avoid. `watch_is_stale` says that our EndpointSlices may be out of date."""
         failed = {} if self._fault_seems_here(world, peers, in_use) else self._failed
@@ -91,12 +112,15 @@ class NodeConditions:
         # A silent node may have had the API server, and then kube-proxy's watch hangs like ours.
         proxy_may_know_more = watch_is_stale and not silent
         booted = [] if proxy_may_know_more else self.reboots.latest_boots(world)
+        if proxy_may_know_more or waits_for_kube_proxy(health_of(world.me, world)):  # See latest_boots() for the latter.
+            former = frozenset()
 
         rebooting = sorted({*shutting_down, *maybe_shutting_down, *booted})
-        reasons = {node: self.reboots.stages[node].value for node in rebooting}
+        reasons = dict.fromkeys(sorted(map(real_node, former)), LOST_PODS)
+        reasons |= {node: self.reboots.stages[node].value for node in rebooting}
         reasons |= dict.fromkeys(sorted(self.unreliable), UNRELIABLE)
         reasons |= failed
-        return AvoidedNodes(reasons, failed.keys(), silent, self.unreliable, shutting_down, maybe_shutting_down, booted)
+        return AvoidedNodes(reasons, failed.keys(), silent, self.unreliable, shutting_down, maybe_shutting_down, booted, former)
 
     def _fault_seems_here(self, world: World, peers: PeerTable, in_use: AbstractSet[str | None]) -> bool:
         """Return whether this node has failed itself, or sees more failed nodes with endpoints than working nodes.

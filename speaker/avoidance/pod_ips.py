@@ -19,9 +19,10 @@ from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
 from typing import Final, TypeAlias
 
-from config.model import NodeName, ServiceKey
+from config.model import IPAddress, NodeName, ServiceKey
 from speaker.avoidance.endpoint_slices import Caches, non_pod_addresses
 from speaker.avoidance.failover_coverage import FailoverCoverage
+from speaker.avoidance.lost_endpoints import LostEndpoints
 from speaker.avoidance.pod_clients import choose_clients
 from speaker.avoidance.redirect_expiry import Expired
 from speaker.avoidance.redirects import PodRedirects
@@ -51,18 +52,20 @@ class PodIpPlanner:
     """
 
     def __init__(self, caches: Caches, scope: Scope, lb_class: str, isolate: Isolate) -> None:
-        self.coverage = FailoverCoverage(caches, scope, lb_class)
+        self.caches = LostEndpoints(caches)
+        """The Services and EndpointSlices, as all planners see them."""
+        self.coverage = FailoverCoverage(self.caches, scope, lb_class)
         """Predicts which Pods fast failover would set not ready."""
         self.workloads = self.coverage.workloads
         """Knows which Pods are stateless, from reading one Pod of each workload."""
         self.isolate = isolate
-        self._caches = caches
-        self._relevant = RelevantServices(caches, self.workloads)
+        self._relevant = RelevantServices(self.caches, self.workloads)
         self._changed_services: set[ServiceKey] = set()
         # The arguments and the result of the last update().
         self._failed: AbstractSet[NodeName] = frozenset()
         self._unreliable: AbstractSet[NodeName] = frozenset()
         self._expired: Expired = frozenset()
+        self._old_ips_in_use: AbstractSet[IPAddress] = frozenset()
         self._redirects = PodRedirects()
 
     def changed(self, services: Iterable[ServiceKey]) -> None:
@@ -71,25 +74,33 @@ class PodIpPlanner:
             self._changed_services.update(services)
 
     def update(
-        self, world: World, failed: AbstractSet[NodeName], unreliable: AbstractSet[NodeName], expired: Expired = frozenset()
+        self,
+        world: World,
+        failed: AbstractSet[NodeName],
+        unreliable: AbstractSet[NodeName],
+        expired: Expired = frozenset(),
+        old_ips_in_use: AbstractSet[IPAddress] = frozenset(),
     ) -> PodRedirects:
         """Return the redirects; the same object while they stay the same.
 
         Args:
             world: the snapshot of the cluster.
             failed: the nodes to avoid that are silent.
-            unreliable: the nodes to avoid that still answer, but have a bad link or are shutting down.
+            unreliable: the nodes to avoid that still answer, but have a bad link or are shutting down; and the former nodes.
             expired: the pairs of a Service and a node whose redirect has ended, because kube-proxy has had time to catch up.
+            old_ips_in_use: the IPs of former nodes that a Pod may have now.
         """
         nodes_changed = failed != self._failed or unreliable != self._unreliable
         expiry_changed = expired is not self._expired and expired != self._expired
+        ips_changed = old_ips_in_use != self._old_ips_in_use
+        self._old_ips_in_use = old_ips_in_use
         self._expired = expired
         self._failed = failed
         self._unreliable = unreliable
         changed = self._changed_services
         self._changed_services = set()
 
-        if nodes_changed or expiry_changed or self._any_change_matters(changed, world):
+        if nodes_changed or expiry_changed or ips_changed or self._any_change_matters(changed, world):
             redirects = PodRedirects()
             # The rules for external IPs are updated in the same step, and an error here must not stop them.
             with self.isolate("traffic steering", "choosing replacements for Pods"):
@@ -112,7 +123,7 @@ class PodIpPlanner:
 
     def _plan(self, world: World, changed: AbstractSet[ServiceKey]) -> PodRedirects:
         avoided = self._failed | self._unreliable
-        clients = choose_clients(self._caches, world) if avoided else {}
+        clients = choose_clients(self.caches, world) if avoided else {}
         if not clients:
             self._relevant.clear()
             return PodRedirects()
@@ -131,13 +142,20 @@ class PodIpPlanner:
     def _new_chooser(self, world: World, clients: dict[str, set[ServiceKey]]) -> ReplacementChooser:
         """Return a chooser that knows the relevant Services."""
         snapshots = self._relevant.snapshots
-        slices = {key: self._caches.slices_of(key) for key in sorted(snapshots)}
+        slices = {key: self.caches.slices_of(key) for key in sorted(snapshots)}
         services = {key: snapshot.service for key, snapshot in snapshots.items()}
         headless = {key for key, service in services.items() if service and service.is_headless}
         # A hand-written EndpointSlice may list the IP of a Service or a node as a Pod's. Such an IP is never redirected.
         non_pods = self._relevant.lost_ips.intersection(non_pod_addresses(services.values(), world))
         return ReplacementChooser(
-            world.me, clients, slices, self._unreliable, headless=headless, non_pods=non_pods, expired=self._expired
+            world.me,
+            clients,
+            slices,
+            self._unreliable,
+            headless=headless,
+            non_pods=non_pods,
+            expired=self._expired,
+            old_ips_in_use=self._old_ips_in_use,
         )
 
     def _replace_pods_of(self, node: NodeName, chooser: ReplacementChooser, world: World) -> None:
@@ -156,7 +174,7 @@ class PodIpPlanner:
             return candidate.objection
         services = sorted(map(ServiceKey, candidate.services))
         for key in services:
-            service = self._caches.cached_service(key)
+            service = self.caches.cached_service(key)
             if service is not None and service.spec.session_affinity == "ClientIP":
                 return f"Service {key} has sessionAffinity"
         nature = self.workloads.nature(services, candidate.name)

@@ -8,6 +8,8 @@ A stage may be a false alarm that never ends. Say node c's host comes back at 0 
     0 s    c is BOOTING, and is avoided
     60 s   the limit in LIMITS_S is reached. c leaves `stages`, so its Pods are used again
     later  c is still remembered as BOOTING since 0 s, so that the 60 s do not begin again
+
+No speaker starts without an API server. So BOOTING does not end during its outage, or in the backoff after that.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ class Reboots:
         self._entries: dict[NodeName, StageEntry] = {}
         """The stage of each node, even beyond its time limit, so that it does not begin again."""
 
-    def step(self, world: World, peers: PeerTable, in_use: Container[str | None], now: float) -> None:
+    def step(
+        self, world: World, peers: PeerTable, in_use: Container[str | None], now: float, backoff_ends_at: float = -math.inf
+    ) -> None:
         """Advance each node's reboot stage. `in_use` has the missing or failed nodes whose Pods kube-proxy may still use."""
         probed = peers.watched()  # Their speaker is suspected or gone.
         for node in sorted({*self._entries, *probed, *with_signs_of_reboot(world)}):
@@ -46,13 +50,16 @@ class Reboots:
                 self._entries.pop(node, None)
             elif previous is None or previous.stage is not stage:
                 self._entries[node] = StageEntry(stage, now)
-        self._apply_limits(now)
+        self._apply_limits(now, backoff_ends_at)
 
-    def _apply_limits(self, now: float) -> None:
+    def _apply_limits(self, now: float, backoff_ends_at: float) -> None:
+        still_booting = self.nodes(Stage.BOOTING)
         self.stages = {}
         deadlines = []
         for node, entry in self._entries.items():
             ends_at = entry.since + LIMITS_S.get(entry.stage, math.inf)
+            if entry.stage is Stage.BOOTING and node in still_booting:
+                ends_at = max(ends_at, backoff_ends_at)
             if now < ends_at:
                 self.stages[node] = entry.stage
             if now < ends_at < math.inf:

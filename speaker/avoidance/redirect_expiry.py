@@ -1,13 +1,15 @@
-"""Decides when a Service no longer needs to avoid a node that stays down. A pure state machine.
+"""Decides when a Service no longer needs to avoid a node's endpoints. A pure state machine.
 
-A redirect only bridges the time until kube-proxy has dropped the node's endpoints by itself. For example, a node dies at 0 s,
-Kubernetes sets its Pod to not ready at 50 s, and the redirect expires at 110 s. So a Service has one of three states on each
-*troubled* node, which is a node that is missing, failed or unreliable:
+A redirect ends when kube-proxy and the ingress controllers can have learnt that the endpoints are gone. Say a node dies
+at 0 s, Kubernetes sets its Pod to not ready at 50 s, and the redirect expires at 110 s. So a Service has one of three states on
+each *troubled* node, which is one that is missing, failed or unreliable, or a former node of lost_endpoints.py:
 
     state      meaning                                                                      its expiry time is
     in use     an endpoint there is ready, or serves while it terminates                    never
     dropped    no endpoint is, but kube-proxy's or an ingress controller's watch may hang   CATCH_UP_S after the drop
     expired    that time has passed, so the Service is left to kube-proxy                   in the past
+
+Nobody learns anything without an API server, or in the backoff after its outage. Until that is over, nothing expires.
 """
 
 from __future__ import annotations
@@ -90,18 +92,20 @@ class RedirectExpiry:
             elif expires_at > now:  # It is in use again, or its node has recovered, so it must leave `expired`.
                 self._next_check_at = now
 
-    def expire(self, now: float) -> None:
-        """Bring `expired` up to date."""
+    def expire(self, now: float, backoff_ends_at: float = -math.inf) -> None:
+        """Bring `expired` up to date. Nothing is added before `backoff_ends_at`."""
         if now < self._next_check_at:
             return
         self._next_check_at = _NEVER
         expired = set()
         for key, by_node in self._expires_at.items():
             for node, expires_at in by_node.items():
-                if expires_at <= now:
+                has_expired_before = (key, node) in self.expired
+                due_at = expires_at if has_expired_before else max(expires_at, backoff_ends_at)
+                if due_at <= now:
                     expired.add((key, node))
                 else:
-                    self._next_check_at = min(self._next_check_at, expires_at)
+                    self._next_check_at = min(self._next_check_at, due_at)
         if expired != self.expired:
             self.expired = frozenset(expired)
 

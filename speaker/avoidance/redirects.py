@@ -41,6 +41,8 @@ class PodRedirects(msgspec.Struct):
     """The LoadBalancer Services of the clients, such as an ingress controller's."""
     skipped: dict[str, str] = {}
     """The lost Pods that are not replaced, as namespace/name, and why."""
+    old_ips: dict[IPAddress, NodeName] = {}
+    """The redirected IPs that a new Pod may get, each with its former node."""
 
 
 class ClusterIpRedirects(msgspec.Struct):
@@ -95,6 +97,11 @@ class Redirects(msgspec.Struct):
     def all_own_only(self) -> set[Frontend]:
         """The frontends that are redirected only if the client is this node or one of its Pods."""
         return self.own_only | self.cluster_ips.backends.keys()
+
+    @property
+    def all_precautionary(self) -> set[Frontend]:
+        """The frontends whose rules end sooner if the speaker hangs. A new Pod may get an old Pod IP meanwhile."""
+        return self.precautionary | {frontend for frontend in self.pods.backends if frontend.address in self.pods.old_ips}
 
     @property
     def all_flows(self) -> dict[FlowGroup, NodeName]:

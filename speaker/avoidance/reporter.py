@@ -14,6 +14,7 @@ from config.text import join_limited
 from metallb_py.kube import node_events
 from metallb_py.kube.events import EventRecorder
 from metallb_py.telemetry.log import get_logger
+from speaker.avoidance.node_conditions import LOST_PODS
 from speaker.avoidance.reboot_stages import Stage
 from speaker.avoidance.redirects import ClusterIpRedirects, PodRedirects, Redirects
 from speaker.reporting.metrics import SteeringMetrics
@@ -80,7 +81,8 @@ class AvoidanceReporter:
         note = f"{self._me} avoids this node's endpoints for {steered_count} Services, because it {reason}"
         if skipped:
             note += f". {len(redirects.skipped)} are left to kube-proxy: {'; '.join(skipped)}"
-        emit = node_events.inform if reason in list(Stage) else node_events.warn  # A Stage of a reboot is no fault.
+        is_part_of_reboot = reason in (*Stage, LOST_PODS)
+        emit = node_events.inform if is_part_of_reboot else node_events.warn
         emit(self._recorder, node, "EndpointsAvoided", note)
 
     def redirected_connections(self, avoided: Mapping[NodeName, str], redirects: PodRedirects) -> None:

@@ -27,6 +27,7 @@ from speaker.avoidance.endpoint_slices import (
     non_pod_addresses,
     service_endpoints,
 )
+from speaker.avoidance.lost_endpoints import real_node
 from speaker.avoidance.redirects import PodRedirects
 from speaker.decide.peer_table import Host, PeerTable
 from speaker.decide.world import World
@@ -63,10 +64,15 @@ class StalePodFlows:
         self._redirects = redirects
         for node, services in redirects.services.items():
             self._by_node[node].services.update(services)
-        node_by_lost_ip = {lost_ip: node for (_, lost_ip), node in redirects.flows.items()}
+        node_by_lost_ip = {lost_ip: real_node(node) for (_, lost_ip), node in redirects.flows.items()}
         for frontend, backends in redirects.backends.items():
             lost_node = self._by_node[node_by_lost_ip[frontend.address]]
             lost_node.flows.update((frontend, replacement) for replacement, _ in backends)
+
+    def ended(self, ips: AbstractSet[IPAddress]) -> set[PodFlows]:
+        """Return the flows to some lost IPs whose redirect has ended, wherever their node is."""
+        all_flows = (flows for lost_node in self._by_node.values() for flows in lost_node.flows)
+        return self._no_longer_redirected(flows for flows in all_flows if flows[0].address in ips)
 
     def due(self, world: World, peers: PeerTable) -> set[PodFlows]:
         """Return the flows whose redirect has ended, and whose node is back or deleted."""

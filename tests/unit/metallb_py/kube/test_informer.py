@@ -525,7 +525,7 @@ async def test_short_watches_reveal_a_hang_within_seconds_and_lose_no_event() ->
         assert server.requests[2].query["timeoutSeconds"] == "2"
         assert server.requests[2].query["resourceVersion"] == "5"
         assert not reflector.may_have_missed_changes(now())
-        assert reflector.may_have_missed_changes(now() + 3)
+        assert reflector.may_have_missed_changes(now() + 5)
         assert reflector.stats.last_outcome is Outcome.LISTED
 
         reflector.use_short_watches(on=False)

@@ -238,7 +238,7 @@ def test_unreliable_nodes_stay_avoided_through_an_outage_even_if_they_are_most()
     assert avoider.redirects == Redirects()
 
 
-def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_as_its_node_is_dead() -> None:
+def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_until_its_redirect_expires() -> None:
     caches = Caches("")
     world, avoider = a_world("1 2 3", replace(a_service(), key=KEY), me="3"), Avoider(caches)
     dead = a_table(members={"2"}, silent={"1"})
@@ -250,7 +250,8 @@ def test_an_endpoint_that_is_gone_is_avoided_and_its_flows_are_deleted_as_long_a
 
     assert [step("1 2", dead, 0), step("2", dead, 1), step("3", dead, 2)] == [set(), set(), {"198.18.0.1"}]
     assert avoider.redirects.backends[Frontend(VIP, "tcp", 80)] == ((ip_address("198.18.0.3"), 8080),)
-    step("3", a_table(members={"1", "2"}), 3)
+    for now in (3, 65, 65):
+        step("3", a_table(members={"1", "2"}), now)
     assert avoider.redirects == Redirects()
 
 

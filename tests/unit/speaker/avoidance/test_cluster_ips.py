@@ -77,7 +77,6 @@ def test_both_cluster_ips_lead_to_live_pods_until_the_node_returns(site):
         {"publishNotReadyAddresses": True},
         {"hints": {"forZones": [{"name": "a"}]}},
         {"pods": "web-2! web-3"},
-        {"pods": "web-1 web-2"},
     ],
 )
 def test_a_service_is_left_to_kube_proxy(site, settings):

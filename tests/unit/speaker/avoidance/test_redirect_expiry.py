@@ -1,5 +1,6 @@
 """Each Service's redirects end by themselves. This node is 1, node 3 is dead, and a Pod named X-N runs on node N."""
 
+import math
 from ipaddress import ip_address
 
 import pytest
@@ -7,7 +8,7 @@ from msgspec.structs import replace
 
 from metallb_py.kernel.netfilter.flows import Frontend
 from speaker.avoidance.avoider import Avoider
-from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
+from speaker.decide.health import UNRELIABLE_LINK, NodeHealth, PreemptDelay, PreemptState
 from tests.support.builders_speaker import VIP
 from tests.unit.speaker.ingress_site import Site, ip
 from tests.unit.speaker.peers import a_table
@@ -15,6 +16,7 @@ from tests.unit.speaker.peers import a_table
 EXTERNAL_IP = Frontend(VIP, "tcp", 80)
 CLUSTER_IP = Frontend(ip_address("10.96.0.80"), "tcp", 80)
 POD_IP = Frontend(ip("web-3"), "tcp", 80)
+NEW_IP = ip("web-33")
 
 
 class Outage(Site):
@@ -24,6 +26,7 @@ class Outage(Site):
         super().__init__()
         self.avoider = Avoider(self, self.table)
         self.peers = a_table(members="2", silent="3")
+        self.api_was_down_at = -math.inf
         self.serve("other", "other-1 other-3!", publishNotReadyAddresses=True)
         self.set_ingress("ingress-1 ingress-3")
         self.set_web("web-1 web-2 web-3")
@@ -35,13 +38,21 @@ class Outage(Site):
     def set_ingress(self, pods):
         self.serve("ingress", pods, type="LoadBalancer")
 
-    def set_web(self, pods):
-        self.serve("web", pods, clusterIP=str(CLUSTER_IP.address))
+    def set_web(self, pods, **more):
+        self.serve("web", pods, clusterIP=str(CLUSTER_IP.address), **more)
+
+    def rejoin(self, *, after_boot):
+        self.peers = a_table(members="23")
+        health = {"3": NodeHealth(preempt_delay=PreemptDelay(PreemptState.AFTER_BOOT))} if after_boot else {}
+        self.world = replace(self.world, cluster=replace(self.world.cluster, health=health))
+
+    def backends(self, frontend):
+        return {address for address, _ in self.avoider.redirects.all_backends[frontend]}
 
     def redirected(self, now):
         self.read_pods()
         for _ in range(5):
-            self.avoider.step(self.world, self.peers, now)
+            self.avoider.step(self.world, self.peers, now, api_was_down_at=self.api_was_down_at)
         assert not self.avoider.is_busy
         assert self.failures.total == 0
         return self.avoider.redirects.all_backends.keys() & {EXTERNAL_IP, CLUSTER_IP, POD_IP}
@@ -119,3 +130,68 @@ def test_a_redirect_around_an_unreliable_node_lapses_too():
     site.set_ingress("ingress-1 ingress-3!")
     assert site.redirected(0) == {EXTERNAL_IP, POD_IP}
     assert site.redirected(60) == {POD_IP}
+
+
+def test_nothing_expires_during_an_api_outage_or_the_backoff_after_it(site):
+    site.set_web("web-1 web-2 web-3!")
+    for now in (0, 60, 600):
+        site.api_was_down_at = now
+        assert site.redirected(now) == {EXTERNAL_IP, CLUSTER_IP, POD_IP}
+    assert site.redirected(719) == {EXTERNAL_IP, CLUSTER_IP, POD_IP}
+    assert site.redirected(720) == {EXTERNAL_IP}
+
+
+def test_an_api_outage_revives_no_redirect(site):
+    site.set_web("web-1 web-2 web-3!")
+    site.redirected(0)
+    site.redirected(60)
+    site.api_was_down_at = 61
+    site.set_ingress("ingress-1 ingress-3!")
+    site.redirected(61)
+    assert site.redirected(130) == {EXTERNAL_IP}
+
+
+def test_a_deleted_pod_is_avoided_for_another_minute(site):
+    site.set_web("web-1 web-2")
+    assert site.redirected(10) == {EXTERNAL_IP, CLUSTER_IP, POD_IP}
+    assert site.redirected(70) == {EXTERNAL_IP}
+
+
+def test_a_node_that_returns_without_a_boot_gets_its_clients_back_at_once(site):
+    site.rejoin(after_boot=False)
+    assert site.redirected(30) == set()
+    assert site.avoider.avoided == {}
+
+
+def test_the_old_ip_of_a_booted_pod_leads_to_the_current_endpoints_until_it_expires(site):
+    site.rejoin(after_boot=True)
+    site.redirected(30)
+    assert site.backends(POD_IP) == site.backends(CLUSTER_IP) == {ip("web-1"), ip("web-2")}
+
+    site.set_web("web-1 web-2! web-3", addresses={"web-3": NEW_IP})
+    site.redirected(35)
+    site.rejoin(after_boot=False)
+    assert site.redirected(94) >= {CLUSTER_IP, POD_IP}
+    assert site.backends(POD_IP) == site.backends(CLUSTER_IP) == {ip("web-1"), NEW_IP}
+    assert site.avoider.avoided == {"3": "has lost Pods"}
+
+    assert site.redirected(95) == set()
+    assert site.avoider.avoided == {}
+    assert site.avoider.wake_at is None
+
+
+def test_an_old_ip_that_another_service_lists_is_redirected_only_behind_the_cluster_ip(site):
+    site.rejoin(after_boot=True)
+    site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
+    site.serve("other", "other-1 other-3!", addresses={"other-3": POD_IP.address})
+    assert site.redirected(30) & {CLUSTER_IP, POD_IP} == {CLUSTER_IP}
+    assert POD_IP.address not in site.backends(CLUSTER_IP)
+
+
+def test_a_boot_revives_no_redirect_that_has_expired(site):
+    site.set_web("web-1 web-2 web-3!")
+    site.redirected(0)
+    site.redirected(60)
+    site.rejoin(after_boot=True)
+    site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
+    assert site.redirected(300).isdisjoint({CLUSTER_IP, POD_IP})
