@@ -116,11 +116,11 @@ class Avoider:
         """
         backoff_ends_at = api_was_down_at + API_BACKOFF_S
         self._conditions.observe(world, peers, self.in_use, now, backoff_ends_at)
-        expired = self._expired()
-        self.changed(self.caches.observe(self._changed_services, self._conditions.absences, expired))
+        absences = self._conditions.absences(api_server=now < backoff_ends_at)
+        self.changed(self.caches.observe(self._changed_services, absences, self._expired()))
         former = self.caches.former_nodes
 
-        if former or not self._conditions.all_healthy:
+        if not self._conditions.all_healthy or not self.caches.is_empty:
             if self._external_ips is None:
                 self._external_ips = ExternalIpPlanner(self.caches)
             self._track_endpoints(self._external_ips, world, now, backoff_ends_at)
@@ -132,7 +132,7 @@ class Avoider:
             self.reset()
 
         flows_to_delete = self._deletions.step(self.avoided, self.redirects, peers, now, cut_off=cut_off)
-        self.wake_at = self._next_deadline()
+        self.wake_at = self._next_deadline(backoff_ends_at if absences.api_server else None)
         return flows_to_delete
 
     @property
@@ -230,8 +230,8 @@ class Avoider:
         ended = ClusterIpRedirects(problem=problem)
         return current if current == ended else ended
 
-    def _next_deadline(self) -> float | None:
+    def _next_deadline(self, backoff_ends_at: float | None) -> float | None:
         deadlines = [self._deletions.wake_at, self.reboots.wake_at]
         if self._external_ips is not None:
-            deadlines.append(self._external_ips.expiry.wake_at)
+            deadlines += [self._external_ips.expiry.wake_at, backoff_ends_at]
         return min((at for at in deadlines if at is not None), default=None)

@@ -9,7 +9,7 @@ the planners see the EndpointSlices through this module, which shows each old IP
     its kubelet reports the Pod's new IP      10.0.3.9 on c        the same, and 10.0.3.7 on c/former, not ready
     the redirect expires                      10.0.3.9 on c        the same
 
-If c's speaker returns without a boot, and the slices still list 10.0.3.7, the Pod has never stopped and is forgotten at once.
+If c's speaker returns without a boot, and the slices list 10.0.3.7 as ready, the Pod has never stopped and is on c again.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import Endpoint, EndpointConditions, EndpointSlice, Service
-from speaker.avoidance.endpoint_slices import Caches, endpoints_in
+from speaker.avoidance.endpoint_slices import Caches, endpoints_in, is_serving_while_terminating
 from speaker.avoidance.redirect_expiry import Expired
 
 _FORMER: Final = "/former"
@@ -55,6 +55,8 @@ class Absences(NamedTuple):
     """Those of which it is not known yet whether they will return with a boot."""
     booted: AbstractSet[NodeName] = frozenset()
     """Those that are back, and have booted or may have."""
+    api_server: bool = False
+    """Whether the API server is away, or was until lately. The slices may then list Pods as ready that have stopped."""
 
 
 class _Lost(NamedTuple):
@@ -76,6 +78,11 @@ class LostEndpoints:
         """Each Service's remembered endpoints, by their IP."""
         self._former_nodes_of: dict[ServiceKey, set[NodeName]] = {}
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no endpoint is remembered."""
+        return not self._lost
+
     # What the planners see.
 
     def cached_service(self, key: ServiceKey) -> Service | None:
@@ -92,17 +99,17 @@ class LostEndpoints:
         lost = self._lost.get(key)
         if not lost or not slices:
             return slices
-        listed = _nodes_by_ip(slices)
+        listed = _by_ip(slices)
         removed = [entry for ip, entry in lost.items() if ip not in listed]
-        if self._absences.booted:
-            from_before_boot = {ip for ip, entry in lost.items() if entry.node in self._absences.booted}
-            slices = [_with_former_nodes(endpoint_slice, from_before_boot) for endpoint_slice in slices]
+        stopped = {ip for ip, entry in lost.items() if self._has_stopped(entry.node, listed.get(ip))}
+        if stopped:
+            slices = [_with_former_nodes(endpoint_slice, stopped) for endpoint_slice in slices]
         return [*slices, *_slices_of_removed(removed)]
 
     # What is remembered.
 
     def observe(self, changed: AbstractSet[ServiceKey], absences: Absences, expired: Expired) -> set[ServiceKey]:
-        """Remember and forget endpoints. Return the Services that look different because of that."""
+        """Remember and forget endpoints. Return the Services that may look different because of that."""
         before = self._absences
         self._absences = absences
         to_check = set(changed)
@@ -111,9 +118,11 @@ class LostEndpoints:
         if absences.down - before.down:
             to_check.update(self._caches.services_with_slices())
 
-        different = set(self._lost) if absences.booted != before.booted else set()
+        different = set()
         for key in to_check:
-            if self._update(key, expired):
+            had_former_nodes = key in self._former_nodes_of
+            self._update(key, expired)
+            if had_former_nodes or key in self._former_nodes_of:
                 different.add(key)
         if to_check:
             self.former_nodes = frozenset().union(*self._former_nodes_of.values())
@@ -126,42 +135,40 @@ class LostEndpoints:
         self._lost = {}
         self._former_nodes_of = {}
 
-    def _update(self, key: ServiceKey, expired: Expired) -> bool:
-        """Update the remembered endpoints of a Service, and return whether any was forgotten."""
+    def _update(self, key: ServiceKey, expired: Expired) -> None:
+        """Update the remembered endpoints of a Service."""
         slices = self._caches.slices_of(key)
-        before = self._lost.pop(key, {})
+        known = self._lost.pop(key, {}) | _endpoints_on(self._absences.down, slices)
         self._former_nodes_of.pop(key, None)
-        known = before | _endpoints_on(self._absences.down, slices)
         if not known or not slices:
-            return bool(before)
+            return
 
-        listed = _nodes_by_ip(slices)
-        kept = {}
-        former_nodes = set()
+        listed = _by_ip(slices)
         for ip, entry in known.items():
-            shown_on = self._shown_on(entry.node, is_listed=ip in listed)
-            has_moved = listed.get(ip, entry.node) != entry.node  # A Pod of the same Service has got the IP.
-            if shown_on is None or has_moved or (key, shown_on) in expired:
+            endpoint = listed.get(ip)
+            has_moved = endpoint is not None and endpoint.node_name != entry.node  # A Pod of the same Service has got the IP.
+            has_stopped = self._has_stopped(entry.node, endpoint)
+            may_have_stopped = has_stopped or self._is_away(entry.node) or self._absences.api_server
+            shown_on = former(entry.node) if has_stopped else entry.node
+            if has_moved or not may_have_stopped or (key, shown_on) in expired:
                 continue
-            kept[ip] = entry
-            if is_former(shown_on):
-                former_nodes.add(shown_on)
-        if kept:
-            self._lost[key] = kept
-        if former_nodes:
-            self._former_nodes_of[key] = former_nodes
-        return not before.keys() <= kept.keys()
+            self._lost.setdefault(key, {})[ip] = entry
+            if has_stopped:
+                self._former_nodes_of.setdefault(key, set()).add(shown_on)
 
-    def _shown_on(self, node: NodeName, *, is_listed: bool) -> NodeName | None:
-        """Return on which node the planners see a remembered endpoint; None if it works again."""
-        absences = self._absences
-        if not is_listed or node in absences.booted:
-            return former(node)
-        return node if node in absences.down or node in absences.missing else None
+    def _has_stopped(self, node: NodeName, listed: Endpoint | None) -> bool:
+        """Return whether a remembered endpoint belongs on the former node, given how the slices list its IP now."""
+        if listed is None or node in self._absences.booted:
+            return True
+        is_usable = listed.is_ready or is_serving_while_terminating(listed)
+        return not is_usable and not self._is_away(node)
+
+    def _is_away(self, node: NodeName) -> bool:
+        return node in self._absences.down or node in self._absences.missing
 
 
-def _nodes_by_ip(slices: Iterable[EndpointSlice]) -> dict[str, str | None]:
-    return {endpoint.addresses[0]: endpoint.node_name for endpoint in endpoints_in(slices) if endpoint.addresses}
+def _by_ip(slices: Iterable[EndpointSlice]) -> dict[str, Endpoint]:
+    return {endpoint.addresses[0]: endpoint for endpoint in endpoints_in(slices) if endpoint.addresses}
 
 
 def _endpoints_on(nodes: AbstractSet[NodeName], slices: Iterable[EndpointSlice]) -> dict[str, _Lost]:

@@ -85,13 +85,12 @@ class NodeConditions:
         """Whether no node is missing, failed, unreliable or in a reboot."""
         return not (self.missing_or_failed or self.unreliable or self.reboots.stages)
 
-    @property
-    def absences(self) -> Absences:
-        """The nodes whose Pods may have stopped."""
+    def absences(self, *, api_server: bool) -> Absences:
+        """Return the nodes whose Pods may have stopped."""
         silent = {node for node, reason in self._failed.items() if reason == SILENT}
         down = silent | self.reboots.nodes(Stage.SHUTTING_DOWN)
         booted = self.reboots.nodes(Stage.BOOTING, Stage.BOOTED) - down
-        return Absences(down, self.missing_or_failed, booted)
+        return Absences(down, self.missing_or_failed, booted, api_server)
 
     def nodes_to_avoid(
         self,

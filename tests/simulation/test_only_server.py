@@ -116,7 +116,7 @@ def test_an_endpoint_slice_reveals_a_reused_ip_where_pings_are_dropped():
         site.cluster.boot(site.server)
         (newcomer,) = site.cluster.control_plane.pods_of("dns", site.server)
         newcomer.ips = site.lost.ips
-        assert await site.stage.world.until(lambda: newcomer.vouched_for, 60)
+        assert await site.stage.world.until(lambda: newcomer.as_reported is newcomer, 60)
         await asyncio.sleep(8)  # The speaker tries to reach the API server every few seconds.
         assert not site.ingress.container.informer.is_watching
         assert site.reached_at_lost_ip() is newcomer
@@ -152,7 +152,10 @@ def test_a_server_that_was_cut_off_gets_its_clients_back_within_two_seconds(seco
     run(script)
 
 
-def test_an_agent_that_boots_without_a_server_is_avoided_until_it_has_pods():
+@pytest.mark.parametrize(("off_s", "unnoticed_s"), [(100, 0), (400, 8)])
+def test_an_agent_that_boots_without_a_server_is_avoided_until_it_has_pods(off_s, unnoticed_s):
+    """A speaker that starts five minutes after its host reports no boot. Then only the EndpointSlices show it."""
+
     async def script(site):
         site.cluster.power_off(site.server)
         await asyncio.sleep(20)
@@ -160,9 +163,11 @@ def test_an_agent_that_boots_without_a_server_is_avoided_until_it_has_pods():
         await asyncio.sleep(20)
         site.cluster.boot(site.other_agent)
         await asyncio.sleep(5)
-        await site.assert_nothing_fails(300)
+        await site.assert_nothing_fails(off_s)
         site.cluster.boot(site.server)
-        await site.assert_nothing_fails(200)
+        await site.wait_for_api()
+        await asyncio.sleep(unnoticed_s)
+        await site.assert_nothing_fails(150)
 
     # Without a majority of the speakers, cluster IPs still lead to the server's Pods.
     run(script, replace(LAYOUT, inside_clients=()))

@@ -195,3 +195,15 @@ def test_a_boot_revives_no_redirect_that_has_expired(site):
     site.rejoin(after_boot=True)
     site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
     assert site.redirected(300).isdisjoint({CLUSTER_IP, POD_IP})
+
+
+def test_a_boot_that_no_speaker_reports_shows_in_the_slices_after_an_api_outage(site):
+    site.api_was_down_at = 29
+    site.rejoin(after_boot=False)
+    assert site.redirected(30) == set()
+    site.set_web("web-1 web-2 web-3!")
+    assert site.redirected(35) == {CLUSTER_IP, POD_IP}
+    site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
+    assert site.redirected(148) == {CLUSTER_IP, POD_IP}
+    assert site.redirected(149) == set()
+    assert site.avoider.caches.is_empty
