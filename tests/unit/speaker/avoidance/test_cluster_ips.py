@@ -63,6 +63,7 @@ def test_both_cluster_ips_lead_to_live_pods_until_the_node_returns(site):
     site.peers = a_table(members="2", answering="3")
     assert not site.chosen()
     site.peers = a_table(members="23")
+    site.serve(pods="web-1 web-2 web-3", versions=(4, 6), clusterIPs=[str(CLUSTER_IP), "fd00::80"])
     site.settle()
     assert site.avoider.redirects == Redirects()
 
