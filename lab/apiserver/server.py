@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Final
 
+from lab.apiserver import egress
 from lab.clients.kubeconfig import write_kubeconfig
 from lab.cluster import binaries, control_plane
 from lab.cluster.relay import Listen, bind, relay
@@ -104,9 +105,10 @@ def running(listen: Sequence[Listen], state: Path, *flags: str) -> Iterator[Serv
         for stale in state.glob("etcd*.sock:0"):
             stale.unlink()
         etcd_url = f"unix://{ETCD_SOCKET}"
+        egress_flags = stack.enter_context(egress.guarded(state))
         commands = (
             control_plane.etcd_command("default", {"default": "unix://etcd-peer.sock:0"}, etcd_url),
-            [*control_plane.apiserver_command(own.address, own.port, etcd_url), *_ALONE, *flags],
+            [*control_plane.apiserver_command(own.address, own.port, etcd_url), *_ALONE, *egress_flags, *flags],
         )
         with own.entered():
             programs = [stack.enter_context(_program(directory, command, state, lock)) for command in commands]

@@ -12,7 +12,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import aiohttp
+import pytest
 
+from lab.network import guard
+from lab.network.guard.sitecustomize import LOG_VARIABLE
 from tests.support.ports import free_port
 
 MAPS = "/api/v1/namespaces/kube-system/configmaps"
@@ -49,6 +52,23 @@ async def test_port_credentials_and_objects_survive_kill_9_and_sigterm_ends_it_w
         async with direct.get(MAPS, params={"watch": "1"}, raise_for_status=True):
             child.terminate()
             assert await child.wait() == 0
+
+
+@pytest.mark.needs("root")  # Should the guard fail, the namespace holds the packets.
+async def test_the_guard_refuses_its_connection_to_a_made_up_node(tmp_path: Path, monkeypatch) -> None:
+    refusals = tmp_path / "refusals"
+    monkeypatch.setenv(LOG_VARIABLE, str(refusals))
+    monkeypatch.setenv("PYTHONPATH", str(Path(guard.__file__).parent))
+    node = {"metadata": {"name": "n1"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]}}
+    pod = {"metadata": {"name": "web"}, "spec": {"nodeName": "n1", "containers": [{"name": "web", "image": "web"}]}}
+    pods = "/api/v1/namespaces/kube-system/pods"
+    async with launched(tmp_path, "127.0.0.1:0") as child:
+        ready = json.loads(await child.stdout.readline())
+        async with session(ready["url"], ready) as admin:
+            await admin.post("/api/v1/nodes", json=node, raise_for_status=True)
+            await admin.post(pods, json=pod, raise_for_status=True)
+            await admin.get(f"{pods}/web/log")
+    assert "send to 192.0.2.11" in refusals.read_text()
 
 
 async def test_a_taken_port_is_named_and_the_exit_status_is_1(tmp_path: Path) -> None:
