@@ -32,7 +32,7 @@ async def run(client: KubeClient, facts: Facts) -> CheckResult:
     ready = [pod for pod in facts.daemons_of("controller") if pod.ready]
     serving = [pod for pod in ready if pod.argument("webhook-mode") != "disabled"]
     if not serving:
-        return _skipped("no ready controller serves it")
+        return replace(PASSED, known=False, skipped="no ready controller serves the webhook")
     try:
         await client.create(resource_of("IPAddressPool"), OVERLAPPING_POOL, namespace=facts.lb_namespace, dry_run=True)
     except KubeError as error:
@@ -53,4 +53,4 @@ def _of_rejection(error: KubeError) -> CheckResult:
 
 
 def _skipped(reason: str) -> CheckResult:
-    return replace(PASSED, known=False, skipped=f"webhook not checked: {reason}")
+    return replace(PASSED, known=False, skipped="the webhook was not tried", left_out=(f"the webhook: {reason}",))

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
 
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.doctor import checks
+from lbctl.analysis.doctor.framework import CheckResult
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.overview import explanations
 from lbctl.commands import services
 from lbctl.commands.service_table import format_rows, row_of
 from lbctl.facts.model import Facts, labels_of
 from lbctl.options import EXIT_ERROR, EXIT_PROBLEM, CommandError
+from lbctl.output import not_checked
 from lbctl.output.formats import format_data, format_message
 
 
@@ -31,7 +34,11 @@ def render(facts: Facts, node: str, output: str) -> int:
     announces = f"announces {count}" if complete else f"announces at least {count}; not all could be read"
     speaker = _speaker(member) if speaker_known else "Its speaker could not be read."
     sentence = f"Node {node} {announces}. {speaker}"
-    failures, warnings = _findings(facts, node)
+    results = checks.run_checks(facts)
+    failures, warnings = _findings(results, node)
+    unchecked = _unchecked(results)
+    if rows:
+        unchecked.append("connections to its Services: `lbctl doctor` tries them")
     if output in {"json", "yaml"}:
         data = {
             "sentence": sentence,
@@ -39,6 +46,7 @@ def render(facts: Facts, node: str, output: str) -> int:
             "services": [asdict(row) for row in rows],
             "findings": [finding.as_data() for finding in failures],
             "warnings": [warning.as_data() for warning in warnings],
+            "not_checked": unchecked,
         }
         print(format_data(data, output))
     else:
@@ -47,6 +55,10 @@ def render(facts: Facts, node: str, output: str) -> int:
             print(format_rows(rows, with_namespace=True, wide=output == "wide"))
         for finding in (*failures, *warnings):
             print(format_message(f"{finding.code}: {finding.text}. {finding.remedy}"))
+        for reason in unchecked:
+            print(format_message(not_checked.line(reason)))
+        if unchecked:
+            print(f"{len(failures)} failures, {len(warnings)} warnings{not_checked.count(unchecked)}")
     if failures or (member is not None and not member.is_healthy):
         return EXIT_PROBLEM
     status = services.exit_status(rows)
@@ -63,11 +75,17 @@ def _speaker(member: Member | None) -> str:
     return sentence
 
 
-def _findings(facts: Facts, node: str) -> tuple[list[Finding], list[Finding]]:
+def _unchecked(results: Sequence[CheckResult]) -> list[str]:
+    """Return the gaps in the checks of the daemons. Any of them may hide a fault of this node."""
+    unknown = [result for result in results if result.group == "processes" and result.status == "UNKNOWN"]
+    return [f"whether {result.title or result.claim}: {'; '.join(result.not_checked)}" for result in unknown]
+
+
+def _findings(results: Sequence[CheckResult], node: str) -> tuple[list[Finding], list[Finding]]:
     """Return the distinct failures and warnings that are about a node."""
     failures: list[Finding] = []
     warnings: list[Finding] = []
-    for result in checks.run_checks(facts):
+    for result in results:
         failures += [finding for finding in result.findings if node in finding.nodes]
         warnings += [warning for warning in result.warnings if node in warning.nodes]
     return list(dict.fromkeys(failures)), list(dict.fromkeys(warnings))

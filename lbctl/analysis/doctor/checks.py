@@ -7,7 +7,7 @@ from typing import Final
 from lbctl.analysis import strict_network
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
-from lbctl.analysis.doctor import closed_ports, cluster, configuration, processes
+from lbctl.analysis.doctor import closed_ports, cluster, configuration, gaps, processes
 from lbctl.analysis.doctor.framework import Check, CheckResult, run_check
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
@@ -21,6 +21,7 @@ CHECKS: Final = (
         cluster.check_kube_proxy,
         before=True,
         title="kube-proxy's ConfigMap does not select IPVS without strictARP",
+        untestable=gaps.kube_proxy,
     ),
     Check(
         "cluster",
@@ -28,6 +29,7 @@ CHECKS: Final = (
         cluster.check_host_ports,
         before=True,
         title="no other Pod declares a host port that the speakers need, and no speaker reports one taken",
+        untestable=gaps.host_programs,
     ),
     Check(
         "cluster",
@@ -42,6 +44,7 @@ CHECKS: Final = (
         cluster.check_overlaps,
         before=True,
         title="pool ranges overlap no Node's IPs or podCIDR, and no assigned cluster IP",
+        untestable=gaps.invalid_pools,
     ),
     Check("cluster", "every node has an address of its own, in one IP family", cluster.check_node_addresses, before=True),
     Check(
@@ -65,6 +68,7 @@ CHECKS: Final = (
         "the controller and a speaker on every node are ready",
         processes.check_pods,
         title="a controller Pod is ready, and a speaker Pod on every Linux node",
+        unverified=gaps.unread_nodes,
     ),
     Check(
         "processes", "speakers hear each other", processes.check_memberlist, title="all speakers are in the memberlist cluster"
@@ -87,6 +91,7 @@ CHECKS: Final = (
         "everything that is configured is in force",
         configuration.check_configuration,
         title="the configuration is valid, according to the ConfigurationStates",
+        untestable=gaps.silent_states,
     ),
     Check(
         "configuration",

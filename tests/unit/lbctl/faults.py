@@ -50,7 +50,7 @@ def cluster_with(
         endpoints(),
         a_service(),
         announced("n1"),
-        an_object("ConfigurationState", "controller"),
+        an_object("ConfigurationState", "controller", status={"result": "Valid"}),
     )
     documents += tuple(one for one in usual if (one["kind"], one["metadata"]["name"]) not in given)
     foreign_pods = tuple(parse_pod(PODS.raw().from_mapping(one)) for one in documents if one["kind"] == "Stranger")

@@ -49,6 +49,8 @@ def test_a_shared_ip_explains_each_service_and_exits_with_the_worst(explain):
         ("node n2", "", 0, f"default/web  {ADDRESS}"),
         ("node/n1", "", 0, "Node n1 announces 0 Services."),
         ("node/n1", "Service", 2, "not all could be read"),
+        ("node/n2", "", 0, "not checked: connections to its Services"),
+        ("node/n1", "", 0, "not checked: whether nodes pass their health checks"),
         ("node/n9", "", 1, "node n9 not found"),
         ("node/n9", "Node", 2, "cannot read node n9"),
         ("ingress shop", "", 2, "needs the API server"),

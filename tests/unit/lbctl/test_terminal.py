@@ -45,13 +45,11 @@ def lbctl(monkeypatch, capsys):
 
 
 def test_doctor_only_counts_the_checks_of_a_healthy_cluster(terminal, lbctl):
-    statuses = [result["status"] for result in json.loads(lbctl("doctor -o json", cluster_with()))]
+    facts = cluster_with(proxy={"mode": "iptables"})
+    statuses = [result["status"] for result in json.loads(lbctl("doctor -o json", facts))]
     terminal()
-    assert (
-        lbctl("doctor", cluster_with())
-        == f"Checks: {statuses.count('OK')} passed, {statuses.count('SKIP')} skipped; -v lists all.\n"
-    )
-    lines = lbctl("doctor -v", cluster_with()).splitlines()
+    assert lbctl("doctor", facts) == f"Checks: {statuses.count('OK')} passed, {statuses.count('SKIP')} skipped; -v lists all.\n"
+    lines = lbctl("doctor -v", facts).splitlines()
     assert sum(line.startswith(("OK ", "SKIP ")) for line in lines) == len(statuses)
 
 
