@@ -9,6 +9,7 @@ kube-controller-manager.
 import errno
 import json
 import os
+import re
 import socket
 import time
 from collections import Counter
@@ -19,16 +20,17 @@ import pytest
 from scapy.layers.inet import IP
 from scapy.layers.l2 import Ether
 
-from lab.clients.kubectl import CommandError
+from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster import binaries, handle, images
 from lab.harness import events, testbed
 from lab.harness.client import clean_for_s
 from lab.harness.connections import Connections
-from lab.harness.site import apply_manifests
+from lab.harness.site import apply_manifests, load_balancer
 from lab.harness.testbed import RATE, TWO_TIERS, Testbed
 from lab.network.topology import CLIENT, POD_NETWORK
 from lab.observation import port_security
 from lab.observation.port_security import Offence
+from lab.paths import LabError
 from lab.waiting import wait_for
 from tests.cluster.clones import clone_for, next_build
 from tests.support.downloads import CNI, KUBERNETES, PROXY_MODE
@@ -41,6 +43,9 @@ DIRECT = "direct-l2-local"
 TARGETS = ("l2-local", "l2-cluster", TWO_TIERS, DIRECT)
 POOL = list(summarize_address_range(ip_address("192.168.20.20"), ip_address("192.168.20.99")))
 """That of lab/cluster/web.yaml."""
+OUTSIDE_IP = "203.0.113.10"
+IDLE_S = 15
+"""Several periods of the traces."""
 POWER_CUT_S = 4.5
 PAUSE_S = 1.5
 OFF_S = 15
@@ -229,6 +234,84 @@ def test_no_node_sends_a_foreign_frame_and_outages_stay_short(stacked_cluster, t
     assert not left_rules
     for target in ("l2-local", "l2-cluster", DIRECT):
         assert 0 < lost_s[target] <= POWER_CUT_S
+
+
+def source_ips(cluster, folder):
+    """Return each node with each source IP of its captured IPv4 packets.
+
+    Those of the node and of its Pods are left out: the lab's bridge network has no overlay.
+    """
+    seen = set()
+    for frame in port_security.inspect(cluster.topology, folder, POOL):
+        packet = Ether(frame.frame)
+        own_pods = cluster.topology.node(frame.node).pod_network
+        if IP in packet and ip_address(packet[IP].src) not in own_pods:
+            seen.add((frame.node, packet[IP].src))
+    return seen
+
+
+def ips_used_while_idle(cluster, folder):
+    folder.mkdir()
+    with port_security.capturing(cluster.topology, folder):
+        time.sleep(IDLE_S)
+    return source_ips(cluster, folder)
+
+
+def wait_until_captured(cluster, folder):
+    """Ask the Service until the capture has a new answer. dumpcap can lose its first and its last frames."""
+    began_at = time.monotonic()
+
+    def has_new_answer():
+        cluster.curl(OUTSIDE_IP)
+        packets = [Ether(sent.frame) for sent in port_security.inspect(cluster.topology, folder, POOL) if sent.at > began_at]
+        return any(IP in packet and packet[IP].src == OUTSIDE_IP for packet in packets)
+
+    wait_for(has_new_answer, "an answer in the capture", retry=LabError)
+
+
+def ips_used_for_a_scan(cluster, folder):
+    folder.mkdir()
+    with port_security.capturing(cluster.topology, folder):
+        wait_until_captured(cluster, folder)
+        cluster.run(CLIENT, "bash", "-c", f"echo > /dev/udp/{OUTSIDE_IP}/123")
+        assert not cluster.curl(OUTSIDE_IP, port=22)
+        wait_until_captured(cluster, folder)
+    return {source for _, source in source_ips(cluster, folder)}
+
+
+def closed_ports_result(cluster):
+    results = json.loads(cluster.lbctl("doctor", "--output=json").stdout)
+    return next(result for result in results if result["claim"] == "strict nodes drop packets to closed ports")
+
+
+@long
+@pytest.mark.needs("tshark")
+def test_idle_nodes_use_no_external_ip_and_doctors_remedy_stops_packets_to_closed_ports(tmp_path):
+    with handle.running(tmp_path / "cluster", version=KUBERNETES, proxy_mode="nftables", nodes=2) as cluster:
+        client_ip = str(cluster.topology.client.ip)
+        cluster.set_gateway(present=True)
+        cluster.run(CLIENT, "ip", "route", "add", OUTSIDE_IP, "dev", "eth0")  # It stands for the provider's router.
+        testbed.install(cluster, "recommended")
+        web_ip = cluster.deploy_web()
+        in_control = ips_used_while_idle(cluster, tmp_path / "control")
+        assert {node for node, source in in_control if source == web_ip} == set(cluster.nodes)
+
+        testbed.install(cluster, *STRICT)
+        cluster.apply(
+            custom_resource("IPAddressPool", "outside", addresses=[f"{OUTSIDE_IP}/32"], autoAssign=False),
+            custom_resource("L2Advertisement", "outside", ipAddressPools=["outside"]),
+            load_balancer("outside", "web", {"metallb.io/loadBalancerIPs": OUTSIDE_IP}, ports=[{"port": 80}]),
+        )
+        wait_for(lambda: cluster.curl(OUTSIDE_IP), "an answer from outside the subnet")
+        assert ips_used_while_idle(cluster, tmp_path / "idle") == set()
+
+        assert ips_used_for_a_scan(cluster, tmp_path / "scan") == {OUTSIDE_IP, client_ip}
+        (warning,) = closed_ports_result(cluster)["warnings"]
+        (command,) = re.findall("`(.+?)`", warning["remedy"])
+        for node in cluster.nodes:
+            cluster.run(node, *command.split())
+        assert ips_used_for_a_scan(cluster, tmp_path / "remedied") == {OUTSIDE_IP}
+        assert closed_ports_result(cluster)["status"] == "OK"
 
 
 def test_the_first_deployment_with_the_variable_sets_up_all_speakers(shared_cluster, empty_cluster, tmp_path):
