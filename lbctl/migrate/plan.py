@@ -26,7 +26,7 @@ from lbctl.gitops import limits, values
 from lbctl.gitops.releases import Release, Tool, namespaces
 from lbctl.gitops.repository import UNREAD, is_configuration
 from lbctl.gitops.units import Unit, compile_units
-from lbctl.migrate import differences, frr, helm, legacy_metallb, manager, manifests, unfinished
+from lbctl.migrate import differences, frr, helm, legacy_metallb, manager, manifests, route_failover, unfinished
 from lbctl.migrate.affected import Installation
 from lbctl.migrate.installed import Component, Version, components
 from lbctl.migrate.rejections import find_rejections
@@ -218,6 +218,7 @@ def _comparison_steps(
     for unit in units:
         yield from _rejected(objects, unit.compiled, speakers, unit.context)
         yield from differences.steps(Installation(speakers, helm_values, unit.compiled, objects))
+        yield from route_failover.steps(unit.compiled)
     by_helm = release is not None
     yield from frr.bfd_ports(objects, speakers, by_helm=by_helm)
     yield from frr.changes(objects, speakers, by_helm=by_helm)

@@ -52,6 +52,8 @@ def slow_peers(facts: Facts) -> Iterator[Finding]:
             yield Finding("LB232", f"{text}, because {of_router}")
         elif of_speakers:
             yield Finding("LB066", text)
+        elif not bgp_reports(facts):
+            yield Finding("LB066", f"{text}, unless route failover works, which is not checked without the speakers' /status")
 
 
 def in_use(key: str, announcers: Announcers, facts: Facts) -> Iterator[Finding]:

@@ -114,7 +114,7 @@ CHECKS: Final = (
         "configuration",
         "BGP peers use BFD",
         configuration.check_bfd,
-        title="every BGPPeer sets a bfdProfile or a short hold time",
+        title="every BGPPeer has BFD, a short hold time or route failover",
         advisory=True,
     ),
     Check(

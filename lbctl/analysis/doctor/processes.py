@@ -96,11 +96,12 @@ def check_health(facts: Facts) -> CheckOutput:
 
 def check_sessions(facts: Facts) -> CheckOutput:
     """Find BGP and BFD sessions that are down, or unreliable."""
-    if findings := [*peers.findings(facts), *peers.warnings(facts)]:
-        return findings
+    warnings = list(peers.warnings(facts))
+    if findings := list(peers.findings(facts)):
+        return findings + warnings
     if not peers.all_known(facts):
         return None
-    return [] if peers.all_sessions(facts) else "no BGP sessions to check"
+    return warnings if peers.all_sessions(facts) else "no BGP sessions to check"
 
 
 def check_watches(facts: Facts) -> CheckOutput:
