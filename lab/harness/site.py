@@ -97,6 +97,13 @@ class Site(Handle):
         statuses = await daemons.statuses(self.paths)
         return {status["node"]: status for status in statuses if status["component"] == "speaker"}
 
+    def all_send_one_med(self) -> bool:
+        """Return whether route failover is in effect on all nodes, with the same MED."""
+        statuses = asyncio.run(self.speaker_statuses()).values()
+        reports = [status["bgp"]["route_failover"] for status in statuses]
+        meds = {report["med"] if report else None for report in reports}
+        return len(reports) == len(self.nodes) and len(meds) == 1 and None not in meds
+
     async def until_healthy(self, *, excused: Collection[Check] = (), timeout_s: float = TIMEOUT_S) -> None:
         """Wait until every speaker sees all nodes without a fault. One that has ended is still published for a while."""
 

@@ -20,7 +20,7 @@ from lab.bench.support import arguments, products, table
 from lab.bench.support.host_load import HostLoad
 from lab.bench.support.outage import report, runs
 from lab.bench.support.outage.measurement import Result
-from lab.bench.support.outage.routed import HOLD_TIME_S
+from lab.bench.support.outage.routed import DEFAULT_HOLD_TIME_S, HOLD_TIME_S
 from lab.bench.support.outage.scenarios import INGRESS_VICTIMS, LAYOUTS, PRODUCTS, SCENARIOS
 from lab.bench.support.table import spread
 from lab.cluster import downloads
@@ -119,7 +119,8 @@ ONE_SERVER: Final = Section(
 ROUTED: Final = Section(
     introduction=(
         "## BGP as a client sees it\n\n"
-        f"All have the same router, FRR with ECMP, and a hold time of {HOLD_TIME_S} s.\n"
+        f"All have the same router, FRR with ECMP, and unless named otherwise a hold time of {HOLD_TIME_S} s.\n"
+        f"With the default hold time of {DEFAULT_HOLD_TIME_S} s there is no BFD. Route failover has graceful restart.\n"
         "The basic install and MetalLB's native mode have neither BFD nor graceful restart.\n"
         f"The others have both, with BFD at 3 x {BFD_MS} ms. MetalLB's FRR mode runs this host's FRR."
     ),
@@ -148,6 +149,8 @@ BGP: Final = Mode(
         "plain-bfd": "recommended install",
         "metallb-frr": "MetalLB, FRR mode",
         "recommended": "recommended install, direct server return",
+        "route-failover": "recommended install, route failover, default hold time",
+        "metallb-defaults": "MetalLB, native mode, default hold time",
     },
     sections=(ROUTED,),
     scenarios=("bgp-maintenance", "bgp-update", "bgp-rollout", "bgp-power"),

@@ -24,14 +24,17 @@ COMPONENTS: Final = {
     "fast-failover": ("fast-failover",),
     "recommended": ("recommended",),
     "plain-bfd": ("recommended",),
+    "route-failover": ("recommended",),
     "strict-network": ("recommended", "strict-network"),
 }
 """Our installs, each with its components of manifests/components.
 
-`plain-bfd` differs from `recommended` only behind a router, where its Services have no direct server return.
+`plain-bfd` and `route-failover` differ from `recommended` only behind a router; see outage/routed.py.
 """
 METALLB: Final = "metallb"
 METALLB_WITH_FRR: Final = "metallb-frr"
+METALLB_WITH_DEFAULTS: Final = "metallb-defaults"
+"""It differs from METALLB only behind a router, where it has the default hold time."""
 COMPARED: Final = {"default": "basic install", "recommended": "recommended install", METALLB: "MetalLB"}
 """The usual columns of a table, each with its heading."""
 
@@ -62,7 +65,7 @@ def metallb_programs() -> Path:
 
 def require(products: Iterable[str]) -> None:
     """Make sure of MetalLB's programs if these products need them. Without METALLB_BIN, Go builds them."""
-    if not {METALLB, METALLB_WITH_FRR}.intersection(products):
+    if not {METALLB, METALLB_WITH_FRR, METALLB_WITH_DEFAULTS}.intersection(products):
         return
     if not has_metallb() and shutil.which("go"):
         metallb.build("controller")
@@ -72,7 +75,7 @@ def require(products: Iterable[str]) -> None:
 
 def install(cluster: Cluster, product: str) -> None:
     """Install a product in a cluster with containers."""
-    if product == METALLB:
+    if product in {METALLB, METALLB_WITH_DEFAULTS}:
         testbed.install_metallb(cluster, metallb_programs())
     elif product == METALLB_WITH_FRR:
         testbed.install_metallb_with_frr(cluster, metallb_programs())

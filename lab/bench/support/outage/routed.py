@@ -1,8 +1,11 @@
-"""The testbed that compares BGP modes. Every product gets the same router and the same hold time.
+"""The testbed that compares BGP modes. Every product gets the same router.
 
 The router is FRR, because BIRD 2.0 cannot combine BFD with graceful restart. It offers both to every product, but only the
 recommended install and MetalLB's FRR mode use them. That install runs twice: as `recommended`, whose Services also have
 direct server return, and as `plain-bfd`, whose Services do not.
+
+Two products have no BFD and the default hold time: `route-failover`, with that annotation and graceful restart, and
+`metallb-defaults`, in native mode. All others have HOLD_TIME_S.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
+from config.rules import ROUTE_FAILOVER
 from lab.bench.support.testbed import Testbed
 from lab.clients.kubectl import custom_resource
 from lab.cluster.handle import NAMESPACE, Cluster
@@ -23,7 +27,8 @@ from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
 
 HOLD_TIME_S: Final = 9
-METALLB_READY_S: Final = {"metallb": 4, "metallb-frr": 20}
+DEFAULT_HOLD_TIME_S: Final = 90
+METALLB_READY_S: Final = {"metallb": 4, "metallb-defaults": 4, "metallb-frr": 20}
 """MetalLB's Pods have no readiness probe here. Without this delay, a rollout would stop a speaker before the last one is
 back."""
 
@@ -34,6 +39,8 @@ class RoutedTestbed(Testbed):
     def __init__(self, cluster: Cluster, targets: Collection[str], product: str) -> None:
         self._direct_return = product == "recommended"
         self._bfd_and_graceful_restart = product in {"recommended", "plain-bfd", "metallb-frr"}
+        self._route_failover = product == "route-failover"
+        self._has_default_hold_time = product in {"route-failover", "metallb-defaults"}
         cluster.apply(Path(__file__).with_name("graceful_web.yaml").read_text(encoding="utf-8"))
         super().__init__(cluster, sorted({*targets, "routed-local"}))  # Only a Local Service shows whether the nodes share.
         if self._direct_return:
@@ -47,7 +54,9 @@ class RoutedTestbed(Testbed):
         super().wait_calm(unrestarted=unrestarted)
         if self._bfd_and_graceful_restart:
             wait_for(lambda: not self.missing_sessions(), "the BGP and BFD sessions")
-        if self._direct_return:
+        if self._route_failover:
+            wait_for(self.all_send_one_med, "the MED")
+        if self._direct_return or self._route_failover:
             for node in self.cluster.nodes:
                 self._wait_sharing(node)
 
@@ -67,13 +76,18 @@ class RoutedTestbed(Testbed):
 
     def _add_router(self) -> None:
         cluster = self.cluster
+        hold_time_s = DEFAULT_HOLD_TIME_S if self._has_default_hold_time else HOLD_TIME_S
         routers = fabric.configurations(
-            cluster.topology, kinds=[Kind.FRR], hold_time_s=HOLD_TIME_S, graceful_restart_s=120, bfd=Bfd(BFD_MS)
+            cluster.topology, kinds=[Kind.FRR], hold_time_s=hold_time_s, graceful_restart_s=120, bfd=Bfd(BFD_MS)
         )
         cluster.set_routers(routers)
         cluster.route_through_first_router()
-        peer = bgp_peer(cluster, holdTime=f"{HOLD_TIME_S}s")
+        peer = bgp_peer(cluster, holdTime=f"{hold_time_s}s")
+        advertisement = custom_resource("BGPAdvertisement", "bgp", ipAddressPools=["bgp"])
+        if self._route_failover:
+            advertisement["metadata"]["annotations"] = {ROUTE_FAILOVER: "true"}
+            peer["spec"]["enableGracefulRestart"] = True
         if self._bfd_and_graceful_restart:
             cluster.apply(bfd_profile())
             peer["spec"].update(bfdProfile="bgp", enableGracefulRestart=True)
-        cluster.apply(address_pool("bgp"), peer, custom_resource("BGPAdvertisement", "bgp", ipAddressPools=["bgp"]))
+        cluster.apply(address_pool("bgp"), peer, advertisement)

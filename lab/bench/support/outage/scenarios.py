@@ -23,9 +23,11 @@ PRODUCTS: Final = {
     "fast-failover": "fast failover alone",
     "recommended": "recommended install",
     "plain-bfd": "recommended install, BFD without direct server return",
+    "route-failover": "recommended install, route failover",
     "strict-network": "recommended install, strict network",
     "metallb": "MetalLB",
     "metallb-frr": "MetalLB, FRR mode",
+    "metallb-defaults": "MetalLB, default hold time",
 }
 LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "standard": {},
@@ -194,7 +196,10 @@ _one_server: Final = partial(
 )
 _one_agent: Final = partial(_one_server, layout="one-server-one-agent")
 _routed: Final = partial(
-    Scenario, targets=ROUTED, layout="routed", products=("default", "recommended", "plain-bfd", "metallb", "metallb-frr")
+    Scenario,
+    targets=ROUTED,
+    layout="routed",
+    products=("default", "recommended", "plain-bfd", "route-failover", "metallb", "metallb-frr", "metallb-defaults"),
 )
 
 SCENARIOS: Final = {
@@ -255,6 +260,6 @@ SCENARIOS: Final = {
     "bgp-rollout": _routed("behind FRR: rolling restart of the speakers", _speaker_rollout),
     # With Cluster, a power cut would measure how long Kubernetes keeps the dead node's endpoints, as `power` does.
     "bgp-power": _routed(
-        "behind FRR: a node loses power", Testbed.power_cut, targets=("routed-local",), lasting=True, watch_s=8
+        "behind FRR: a node loses power", Testbed.power_cut, targets=("routed-local",), lasting=True, watch_s=8, limit_s=100
     ),
 }

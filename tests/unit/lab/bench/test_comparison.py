@@ -33,6 +33,15 @@ def test_bfd_and_direct_server_return_have_separate_lines():
     assert "|  | recommended install, direct server return | 0.5 | 0 | 0 |" in lines
 
 
+def test_route_failover_is_beside_metallb_with_the_same_hold_time():
+    def routed(product, failures):
+        return Result(product, "bgp-power", "routed-local", 1.5, True, None, 0, [0.0] * failures)
+
+    lines = comparison.tables(comparison.BGP, [routed("route-failover", 10), routed("metallb-defaults", 400)]).splitlines()
+    ours = lines.index("|  | recommended install, route failover, default hold time | 0.5 | 0 | 0 |")
+    assert lines[ours + 1] == "|  | MetalLB, native mode, default hold time | 20 | 0 | 0 |"
+
+
 def test_the_tables_have_medians_ranges_and_the_load_of_each_product():
     results = [*(power_cut("default", failures) for failures in (60, 10, 20)), power_cut("metallb", 5, recovered=False)]
     lines = comparison.tables(comparison.LAYER2, results).splitlines()
