@@ -1,0 +1,181 @@
+"""The choice of the MED for route failover, and how it reaches the routes."""
+
+from dataclasses import replace as replace_fields
+from ipaddress import ip_address, ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from speaker.bgp.advertising.outbidding import FIRST_MED, MAJORITY_STEP, MINORITY_STEP, NO_MED, Bidders, Outbidder
+from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH, RouteTable
+from speaker.bgp.advertising.routes import decide
+from speaker.bgp.exabgp import api
+from speaker.bgp.peers.neighbors import resolve_peerings
+from speaker.decide.peer_table import PeerEvent, PeerTable
+from speaker.decide.promises import GRACEFUL_RESTART_S, PATIENCE_S, READY_WAIT_S
+from tests.support.builders_speaker import a_service
+from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad, router, web
+from tests.unit.speaker.peers import join
+
+ROUTER = router("r", 1)
+MED = 5000
+
+
+def with_peer(cluster, peer=ROUTER):
+    return replace(cluster, config=replace(cluster.config, peers=(peer,)))
+
+
+class Speaker:
+    """An Outbidder whose peers publish what a test says. All of them have ready Pods."""
+
+    def __init__(self, peer=ROUTER, *, absent=(), annotated=True, has_shares=True, **published):
+        self.outbidder = Outbidder()
+        self.peers = PeerTable(ME)
+        join(self.peers, *published)
+        pods = {*published, *absent}
+        self.missed_by = set()
+        self.bidders = Bidders(
+            cluster=with_peer(a_cluster(an_ad(route_failover=annotated)), peer),
+            peers=self.peers,
+            published=published,
+            has_joined=True,
+            pods=lambda: pods,
+            ready_pods=lambda: pods,
+            misses_us=self.missed_by.__contains__,
+            survives_rehash=lambda: has_shares,
+        )
+        self.med_at(0)
+
+    def med_at(self, now):
+        self.outbidder.update(self.bidders, now)
+        return self.outbidder.med
+
+    def lose(self, node, *, at=1, how=PeerEvent.DECLARED_DEAD, host=PeerEvent.PROBE_UNANSWERED):
+        self.peers.handle(node, how, at)
+        del self.bidders.published[node]
+        if host is not None:
+            self.peers.handle(node, PeerEvent.WATCH_BEGAN, at)
+            self.peers.handle(node, host, at)
+
+
+def test_a_speaker_adopts_the_lowest_med_and_never_raises_it():
+    speaker = Speaker(b=MED, c=MED + 1, d=None)
+    assert (speaker.outbidder.med, speaker.outbidder.to_publish) == (MED, MED)
+    speaker.bidders.published["b"] = FIRST_MED
+    assert speaker.med_at(1) == MED
+
+
+@pytest.mark.parametrize(("others", "step"), [("bc", MAJORITY_STEP), ("b", MINORITY_STEP)])
+def test_a_majority_outbids_by_more_than_half_of_the_nodes_do(others, step):
+    speaker = Speaker(**dict.fromkeys(others, MED))
+    speaker.lose("b")
+    assert [speaker.med_at(1), speaker.med_at(2)] == [MED - step] * 2
+
+
+def test_the_med_never_falls_to_none():
+    speaker = Speaker(b=3, c=3)
+    speaker.lose("b")
+    assert speaker.med_at(1) == 1
+
+
+def test_without_shares_a_loss_must_outlast_a_pause():
+    speaker = Speaker(has_shares=False, b=MED, c=MED)
+    speaker.lose("b", host=None)
+    assert speaker.med_at(1) == MED
+    assert speaker.outbidder.wake_at == 1 + PATIENCE_S
+    assert speaker.med_at(1 + PATIENCE_S) < MED
+
+
+@pytest.mark.parametrize(
+    ("peer", "how", "host", "is_outbid"),
+    [
+        (ROUTER, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_ANSWERED, False),
+        (ROUTER, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_INCONCLUSIVE, False),
+        (ROUTER, PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, False),
+        (router("r", 1, bfd_profile="quick"), PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_UNANSWERED, False),
+        (router("r", 1, graceful_restart=True), PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, True),
+        (router("r", 1, graceful_restart=True), PeerEvent.LEFT, None, False),
+    ],
+)
+def test_only_a_dead_host_whose_routes_remain_is_outbid(peer, how, host, is_outbid):
+    speaker = Speaker(peer, b=MED, c=MED)
+    speaker.lose("b", how=how, host=host)
+    assert (speaker.med_at(30) < MED) is is_outbid
+
+
+def test_a_node_that_has_declared_this_one_dead_is_not_outbid():
+    speaker = Speaker(b=MED, c=MED)
+    speaker.missed_by.add("b")
+    speaker.lose("b")
+    assert speaker.med_at(1) == MED
+
+
+def test_a_med_that_is_heard_during_a_suspicion_is_adopted_but_not_outbid():
+    speaker = Speaker(b=MED, c=MED)
+    speaker.peers.handle("c", PeerEvent.SUSPECTED, 1)
+    speaker.bidders.published["b"] = MED - MAJORITY_STEP
+    speaker.med_at(1)
+    speaker.lose("b", at=2)
+    assert speaker.med_at(2) == MED - MAJORITY_STEP
+
+
+def test_routes_without_a_med_hold_it_back_until_the_router_has_dropped_them():
+    speaker = Speaker(b=NO_MED, c=MED)
+    assert speaker.outbidder.med == NO_MED
+    assert "the speakers on b send no MED" in speaker.outbidder.obstacle
+    speaker.lose("b")
+    assert (speaker.med_at(1), speaker.outbidder.to_publish) == (NO_MED, NO_MED)
+    assert speaker.outbidder.wake_at == 1 + GRACEFUL_RESTART_S
+    assert speaker.med_at(1 + GRACEFUL_RESTART_S) == MED
+
+
+def test_a_long_hold_time_makes_new_speakers_wait_longer_for_a_missing_node():
+    speaker = Speaker(router("r", 1, hold_time_s=300), absent=["c"], b=None)
+    assert [speaker.med_at(299), speaker.med_at(300)] == [NO_MED, FIRST_MED]
+
+
+def test_a_new_speaker_that_is_outnumbered_sends_the_highest_med_but_vouches_for_none():
+    speaker = Speaker(absent=["b", "c"])
+    assert (speaker.outbidder.med, speaker.outbidder.to_publish) == (FIRST_MED, NO_MED)
+
+
+def test_the_med_follows_a_new_annotation_when_the_shares_are_loaded():
+    speaker = Speaker(annotated=False, b=MED)
+    assert speaker.outbidder.to_publish == NO_MED
+    speaker.bidders = replace_fields(speaker.bidders, cluster=with_peer(a_cluster(an_ad(route_failover=True))))
+    assert [speaker.med_at(10), speaker.med_at(10 + READY_WAIT_S)] == [NO_MED, MED]
+
+
+def a_table(cluster, services):
+    table = RouteTable()
+    table.set_peerings(resolve_peerings(cluster.config, SITE))
+    for service in services:
+        table.adopt(decide(service, cluster, ME))
+    (routes,) = table.routes.values()
+    return table, routes
+
+
+def test_only_the_prefixes_of_an_annotated_advertisement_get_the_med():
+    cluster = with_peer(a_cluster(an_ad("hosts", route_failover=True), an_ad("aggregate", aggregation_length=24)))
+    table, routes = a_table(cluster, [web()])
+    table.set_med(MED)
+    assert table.update_meds()
+    assert {str(prefix): route.med for prefix, route in routes.items()} == {"198.51.100.7/32": MED, "198.51.100.0/24": 0}
+    (key,) = table.routes
+    ((line, _),) = api.announce(key, [routes[ip_network("198.51.100.7/32")]])
+    assert f" med {MED} " in line
+
+
+def test_a_new_med_reaches_many_routes_in_batches():
+    count = MED_UPDATES_PER_BATCH + 50
+    services = [a_service(f"s{number}", address=str(ip_address("198.51.100.0") + number)) for number in range(count)]
+    table, routes = a_table(with_peer(a_cluster(an_ad(route_failover=True))), services)
+    table.take_touched()
+    table.set_med(MED)
+    batches = []
+    while table.has_outdated_meds:
+        table.update_meds()
+        batches.append(len(table.take_touched()))
+    assert batches == [MED_UPDATES_PER_BATCH, 50]
+    assert {route.med for route in routes.values()} == {MED}
+    table.check_invariants()
