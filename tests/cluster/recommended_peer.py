@@ -3,9 +3,12 @@
 import asyncio
 import re
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
+from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import Cluster
+from lab.harness.site import Site
 from lab.paths import REPO_ROOT
 from lab.routers import fabric
 from lab.routers.model import Kind, Router
@@ -15,17 +18,26 @@ from lab.waiting import wait_for
 from tests.cluster.services import create_service
 
 
-def follow_the_manual(cluster: Cluster, kind: Kind) -> Daemon:
+def follow_the_manual(cluster: Cluster, kind: Kind, *, route_failover: bool = True) -> Daemon:
     """Return the router once it has a Cluster Service and a Local Service from every node."""
     example = (REPO_ROOT / f"docs/examples/routers/{kind}.conf").read_text()
     cluster.set_routers([Router(kind=kind, asn=0, router_id="", more=example)])
     resources = re.findall(r"```yaml\n(.*?)```", (REPO_ROOT / "docs/how-to/bgp.md").read_text(), re.DOTALL)[0]
+    if not route_failover:
+        resources = resources.replace(f'{ROUTE_FAILOVER}: "true"', "")
     wait_for(lambda: cluster.apply(resources) or True, "the webhook", retry=CommandError)
     for policy in ("Cluster", "Local"):
         create_service(cluster, policy.lower(), "routed", externalTrafficPolicy=policy)
     router = fabric.running(cluster.topology)["r1"]
+    if route_failover:
+        wait_for(lambda: _all_send_one_med(cluster), "the MED")
     wait_for(lambda: [len(hops) for hops in router.kernel().values()] == [len(cluster.nodes)] * 2, "all routes")
     return router
+
+
+def _all_send_one_med(cluster: Cluster) -> bool:
+    with ThreadPoolExecutor(1) as thread:  # The caller may be a coroutine.
+        return thread.submit(Site(cluster.paths).all_send_one_med).result()
 
 
 async def assert_no_route_changes(cluster: Cluster, router: Daemon, roll_out: Callable[[], object]) -> None:
