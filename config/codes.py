@@ -1007,6 +1007,29 @@ _ALL: Final = (
         Symptom.NONE,
     ),
     Code(
+        "LB218",
+        "Server expects the PROXY protocol",
+        "The server wants a PROXY header on each connection, and metallb-py adds none. Clients get 400 or a reset.",
+        "Unless a proxy before it adds the header, turn the protocol off: in ingress-nginx, remove use-proxy-protocol "
+        "from its ConfigMap. To see the clients' IPs, set externalTrafficPolicy: Local.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB219",
+        "Login Service not found",
+        "The controller asks a Service about each request, by auth-url or forwardAuth. That Service or its port is missing.",
+        "Correct the address in the annotation, the ConfigMap or the Middleware, or create the Service.",
+        Symptom.NONE,
+    ),
+    Code(
+        "LB250",
+        "A node in a strict network passes on packets to closed ports",
+        "kube-proxy has no rule for a packet to a port that no Service has. If the external IP is outside the node's subnets, "
+        "the kernel routes the packet to its gateway, with the client's source IP. A provider may disconnect a node for that.",
+        "Add a blackhole rule for the pool on every node, at each boot: docs/how-to/strict-network.md#closed-ports.",
+        Symptom.NONE,
+    ),
+    Code(
         "LB230",
         "BGP session flaps",
         "The session is up, but was lost at least three times in ten minutes. Each loss can move or break connections.",

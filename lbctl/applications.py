@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
@@ -12,10 +13,10 @@ from msgspec.structs import replace
 from lbctl.facts import workloads
 from lbctl.facts.collect import collect_facts
 from lbctl.facts.environment import parse_pod
-from lbctl.facts.model import Facts, PodInfo
+from lbctl.facts.model import Environment, Facts, PodInfo
 from lbctl.output.terminal import report_progress
-from lbctl.routes import read, traefik
-from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing
+from lbctl.routes import read, survey
+from lbctl.routes.model import Ingress, Listed, ListOutcome, Routing, Survey
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import KeyedObject, Pod
@@ -35,13 +36,15 @@ class Applications:
     """The resources that the user may not list in all namespaces."""
     routing: Routing = field(default_factory=Routing)
     """The other routes, and their Gateways."""
-    traefik_pods: tuple[PodInfo, ...] | None = None
-    """Their flags say which Traefik serves an IngressRoute. They are read only if there is one."""
+    pod_settings: tuple[PodInfo, ...] | None = None
+    """The Pods with their labels and flags, which say how a controller serves a route. They are read only if there is one."""
     volumes: tuple[workloads.PersistentVolume, ...] = ()
     deployments: tuple[workloads.Deployment, ...] = ()
     """Both only refine what is said about a single Pod, and are empty if they could not be listed."""
     csi_drivers: tuple[workloads.CsiDriver, ...] = ()
     """They are read only if a volume has one."""
+    survey: Survey = field(default_factory=Survey)
+    """The objects that the routes refer to."""
 
 
 UNREAD: Final = Applications()
@@ -58,14 +61,14 @@ def collect(options: argparse.Namespace) -> tuple[Facts, Applications]:
     async def read_applications(client: KubeClient, facts: Facts) -> Facts:
         nonlocal applications
         report_progress(f"lbctl {options.subcommand}: reading routes and Pods")
-        applications = await _read(client, options.namespace)
+        applications = await _read(client, facts, options.namespace)
         return facts
 
     facts = collect_facts(options, read_applications)
     return facts, applications
 
 
-async def _read(client: KubeClient, namespace: str) -> Applications:
+async def _read(client: KubeClient, facts: Facts, namespace: str) -> Applications:
     routing = await read.routing(client, namespace)
     ingresses = routing.ingresses
     outcomes = {INGRESSES.plural: ingresses.outcome, **routing.unlisted}
@@ -76,14 +79,17 @@ async def _read(client: KubeClient, namespace: str) -> Applications:
         return Applications(ingresses, None, (*forbidden, PODS.plural), routing)
     except KubeError:
         return Applications(ingresses, None, forbidden, routing)
-    traefik_pods = await _traefik_pods(client) if routing.ingress_routes.items else None
+    pod_settings = await _pod_settings(client) if routing.routes else None
+    references = await survey.of_all(
+        client, routing, dataclasses.replace(facts, environment=Environment(pod_settings)), namespace
+    )
     pods: dict[str, Pod] = {pod.key: pod for pod in listing.items}
     denied = list(forbidden)
     volumes = await _optional(client, workloads.PERSISTENT_VOLUMES, denied) if any(map(has_claim, pods.values())) else ()
     deployments = await _optional(client, workloads.DEPLOYMENTS, denied)
     uses_csi = any(volume.spec.csi is not None for volume in volumes)
     drivers = await _optional(client, workloads.CSI_DRIVERS, denied) if uses_csi else ()
-    return Applications(ingresses, pods, tuple(denied), routing, traefik_pods, volumes, deployments, drivers)
+    return Applications(ingresses, pods, tuple(denied), routing, pod_settings, volumes, deployments, drivers, references)
 
 
 async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[str]) -> tuple[T, ...]:
@@ -97,12 +103,12 @@ async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[s
     return tuple(listing.items)
 
 
-async def _traefik_pods(client: KubeClient) -> tuple[PodInfo, ...] | None:
+async def _pod_settings(client: KubeClient) -> tuple[PodInfo, ...] | None:
     try:
         listing = await client.list_all(PODS.raw().reduced(parse_pod))
     except KubeError:
         return None
-    return tuple(filter(traefik.is_traefik, listing.items))
+    return tuple(listing.items)
 
 
 def _owners_and_placement(pod: workloads.Pod) -> workloads.Pod:

@@ -75,4 +75,6 @@ class Lookup:
         self.survey = await survey.with_references(client, self.survey, namespace)
         kinds = {named.kind for named in (*self.survey.entries, *self.survey.routes)}
         facts = await with_events_of(client, facts, sorted(kinds))
-        return await survey.with_backends(client, facts, self.survey, namespace, web_requests=self._web_requests)
+        facts = await survey.with_backends(client, facts, self.survey, namespace, web_requests=self._web_requests)
+        self.survey = await survey.with_config_maps(client, self.survey, facts)
+        return facts

@@ -19,6 +19,9 @@ from lbctl.facts import interruptible
 from lbctl.routes.url import Url, ip_of
 
 ADDRESSES_MAX: Final = 3
+_PROXY_HEADER: Final = b"PROXY UNKNOWN\r\n"
+"""It claims no source IP."""
+_NOT_UNDERSTOOD: Final = frozenset({None, 400})
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})\b")
 _DEFAULT_CERTIFICATES: Final = (b"TRAEFIK DEFAULT CERT", b"Kubernetes Ingress Controller Fake Certificate")
 _UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
@@ -46,6 +49,7 @@ class Exchange:
     certificate_problem: str = ""
     only_untrusted: bool = False
     """Whether the certificate's only problem is a CA that this machine does not know."""
+    needs_proxy_header: bool = False
 
 
 def resolve(host: str) -> tuple[str, ...]:
@@ -70,11 +74,20 @@ def send(url: Url, addresses: Sequence[str], timeout_s: float) -> Exchange:
     return failures[0]
 
 
+def needs_proxy_header(url: Url, failed: Exchange, timeout_s: float) -> bool:
+    """Return whether a request that the server has not understood is answered after a header of the PROXY protocol."""
+    if failed.phase is Phase.CONNECT or failed.timed_out or failed.status not in _NOT_UNDERSTOOD:
+        return False
+    again = interruptible.run(_Client(url, failed.address, timeout_s, _PROXY_HEADER).get())
+    return again.status not in _NOT_UNDERSTOOD
+
+
 class _Client:
     """Sends one request. After a bad certificate it connects again, so that the status is known too."""
 
-    def __init__(self, url: Url, address: str, timeout_s: float) -> None:
+    def __init__(self, url: Url, address: str, timeout_s: float, preface: bytes = b"") -> None:
         self._url = url
+        self._preface = preface
         self._timeout_s = timeout_s
         self._exchange = Exchange(address, Phase.CONNECT)
         self._writers: list[asyncio.StreamWriter] = []
@@ -107,6 +120,7 @@ class _Client:
         async with asyncio.timeout(self._timeout_s):
             reader, writer = await asyncio.open_connection(self._exchange.address, self._url.port)
         self._writers.append(writer)
+        writer.write(self._preface)
         if context is not None:
             self._exchange = replace(self._exchange, phase=Phase.TLS)
             async with asyncio.timeout(self._timeout_s):

@@ -76,7 +76,7 @@ def run(
     examine: Callable[[str, int], Verdict] | None,
     try_backends: Callable[[Survey], Facts] | None = None,
 ) -> Report:
-    """Send one request. `port` replaces the URL's.
+    """Send a request. `port` replaces the URL's.
 
     `examine` finds the faults of the network before an IP and port. `try_backends` returns the facts with what the Pods
     answer to requests, and is called only after a status that a backend's protocol can explain.
@@ -97,6 +97,7 @@ def run(
     if not addresses:
         return Report(_unsent(path, None if survey.routes else url), survey)
     exchange = request.send(url, addresses, timeout_s)
+    exchange = replace(exchange, needs_proxy_header=request.needs_proxy_header(url, exchange, timeout_s))
     network = None
     # Another host with a Service's IP may well answer 200.
     if examine is not None and (request_verdict.has_failed(exchange) or services_at(exchange.address, facts)):

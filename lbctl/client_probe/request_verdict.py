@@ -9,7 +9,6 @@ from typing import Final
 
 from lbctl.analysis.explain.hops import State
 from lbctl.analysis.findings import Finding, by_severity
-from lbctl.analysis.requests import allow_lists
 from lbctl.analysis.requests.example import WILDCARD_LABEL
 from lbctl.analysis.requests.path import RequestPath, Stage
 from lbctl.analysis.requests.results import some
@@ -26,13 +25,10 @@ _WARNINGS_THAT_EXPLAIN: Final = {
     503: {"LB204", "LB209"},
     504: {"LB209"},
 }
-_PROXY_PROTOCOL: Final = "the controller expects the PROXY protocol, which metallb-py does not add"
+_PROXY_SENT: Final = "a proxy before the controller sends a PROXY header that the controller does not expect"
 _BACKEND_TLS: Final = "the controller and the backend disagree about HTTPS, or the backend's certificate is not trusted"
 _GUESSES: Final = {
-    400: (
-        "plain HTTP reaches an HTTPS port of the controller or the backend, the application rejects the host, "
-        f"or {_PROXY_PROTOCOL}"
-    ),
+    400: "plain HTTP reaches an HTTPS port of the controller or the backend, or the application rejects the host or the proxy",
     403: "an allow list rejects this client. With externalTrafficPolicy: Cluster, the controller sees a node's IP instead",
     404: "the application lacks this path, which it gets unchanged without a rewrite, or the controller serves the rule only "
     "on the other of HTTP and HTTPS",
@@ -77,8 +73,8 @@ def judge(
         causes += network.findings
         causes += [replace(warning, advisory=True) for warning in network.warnings]
     causes += _known_causes(exchange, survey, path)
-    if exchange.status == 403:
-        causes += allow_lists.behind_cluster_policy(survey, path.controllers)
+    if exchange.needs_proxy_header and not any(cause.code == "LB218" for cause in causes):
+        causes.append(Finding("LB218", "the server answers only after a header of the PROXY protocol"))
     unexplained = None
     if all(cause.advisory for cause in causes):
         unexplained = _unexplained(url, exchange, survey, path)
@@ -121,7 +117,11 @@ def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iter
         for finding in section.findings:
             if finding.code == "LB207":
                 continue  # The handshake has shown more.
-            if finding.code == "LB208":
+            if finding.code == "LB218":
+                if symptom not in {0, 400}:
+                    continue  # The controller has understood the request, so a proxy has added the header.
+                is_cause = exchange.needs_proxy_header or not finding.advisory
+            elif finding.code == "LB208":
                 is_cause = has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
             elif succeeded or exchange.phase is Phase.TLS or section.stage is Stage.CONNECTION or finding.code in _STATUS_ONLY:
                 is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"
@@ -158,14 +158,16 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
     text = "the controller's IP accepts connections, but the request fails"
     if exchange.phase is Phase.TLS:
         text = "the TLS handshake fails"
-        guess = f"port {url.port} leads to a plain HTTP port, there is no certificate for the host, or {_PROXY_PROTOCOL}"
+        guess = f"port {url.port} leads to a plain HTTP port, or there is no certificate for the host"
         if exchange.timed_out:
-            guess = f"large packets are lost (MTU), or {_PROXY_PROTOCOL}"
+            guess = "large packets are lost (MTU)"
     elif not _symptom(exchange):
         text = "the connection opens, but no HTTP response comes"
-        guess = f"port {url.port} leads to another protocol's port, or {_PROXY_PROTOCOL}"
+        guess = f"port {url.port} leads to another protocol's port"
     elif not any(exchange.address in controller.addresses for controller in path.controllers):
         text = f"the server at {exchange.address} fails the request"
+        if exchange.status == 400 and path.controllers:
+            guess = f"{_PROXY_SENT}, {guess}"
     elif _symptom(exchange) in {502, 504} and backends:
         text = f"the controller's IP accepts connections, but no answer comes from backend {some(backends)}"
     elif exchange.status == 404 and needs:

@@ -23,6 +23,7 @@ from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
 from lbctl.analysis.planners.changes import applied
 from lbctl.analysis.repeats import restated
+from lbctl.analysis.requests import doctor_check
 from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment, pod_ports
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
@@ -31,6 +32,7 @@ from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
 from lbctl.output import not_checked
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status
+from lbctl.routes import read, survey
 from metallb_py.kube.client import KubeClient
 
 HEADINGS = {"processes": "Components"}
@@ -184,7 +186,11 @@ def run(options: argparse.Namespace) -> int:
             probe_results.append(probed.result)
             probe_results.append(await webhook_probe.run(client, facts))
             facts = replace(facts, uncontested=probed.uncontested, pod_ports=await pod_ports.read_routed(client, facts))
-        return await environment.read(client, facts)
+        facts = await environment.read(client, facts)
+        if not options.pre and not options.filename:
+            of_routes = await survey.of_all(client, await read.routing(client, options.namespace), facts, options.namespace)
+            probe_results.extend(doctor_check.results(await survey.with_secrets(client, of_routes), facts))
+        return facts
 
     def show(facts: Facts) -> int:
         changed = applied(facts, changes)

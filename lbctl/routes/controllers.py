@@ -11,6 +11,7 @@ from controller.gateways.ownership import gateway_of
 from lbctl.facts.model import Facts, PodInfo
 from lbctl.output.shell import pasteable
 from lbctl.routes import traefik
+from lbctl.routes.flags import common_flags, values_of
 from lbctl.routes.model import Entry, Gateway, Ingress, IngressRoute, Routing
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -55,6 +56,16 @@ class Controller:
             return "the controller's log"
         namespace, _, name = self.pods[0].key.partition("/")
         return pasteable("kubectl logs -n {} {}", namespace, name)
+
+    @property
+    def config_map(self) -> str:
+        """The key of its ConfigMap, if it is an ingress-nginx whose flags are known."""
+        keys = values_of(common_flags(self.pods or ()).get("configmap", ""))
+        return keys[0] if keys and self.product == "nginx" else ""
+
+    def reads_annotations_of(self, ingress: Ingress) -> bool:
+        """Return whether it may follow annotations such as ingress-nginx's. Traefik does only for that class."""
+        return self.product != "traefik" or traefik.has_nginx_class(ingress)
 
     def listens_on(self, node: str, port: int) -> bool:
         """Return whether a port of a node's own IPs may lead to it."""
@@ -199,9 +210,16 @@ def _services_by_name(product: str, entry: Entry, routing: Routing, facts: Facts
 
 def pods_of(service: Service, facts: Facts) -> list[PodInfo]:
     """Return the known Pods that a Service selects."""
-    if facts.environment is None:
-        return []
-    return [pod for pod in facts.environment.pods or () if _selects(service, pod)]
+    return [pod for pod in _pods_by_namespace(facts).get(service.metadata.namespace, ()) if _selects(service, pod)]
+
+
+@lru_cache(maxsize=2)
+def _pods_by_namespace(facts: Facts) -> Mapping[str, Sequence[PodInfo]]:
+    by_namespace: dict[str, list[PodInfo]] = {}
+    pods = None if facts.environment is None else facts.environment.pods
+    for pod in pods or ():
+        by_namespace.setdefault(pod.namespace, []).append(pod)
+    return by_namespace
 
 
 def _selects(service: Service, pod: PodInfo) -> bool:

@@ -139,6 +139,8 @@ def other_routes_for(host: str, routing: Routing) -> list[OtherRoute]:
 
 def is_meant_for(rule: Rule, host: str) -> bool:
     """Return whether a rule that misses a request may be the mistake. A redirect for many hosts is not."""
+    if rule.mistake and not rule.host:
+        return False
     return rule.host == host or not all(backend.is_built_in for backend in rule.backends)
 
 

@@ -82,7 +82,11 @@ class Rule:
     specificity: int = 0
     """In an HTTPRoute, 1000 for a match on the method, 100 for each header, and 10 for each query parameter."""
     middlewares: tuple[str, ...] = ()
-    """The keys of the Middlewares that an IngressRoute's rule names."""
+    """The Middlewares that it names, as namespace/name or as name@provider."""
+    mistake: str = ""
+    """What every version of Traefik rejects in its `match`."""
+    old_syntax: str = ""
+    """What only the syntax of Traefik 2 allows in it."""
 
     def __str__(self) -> str:
         return "any other request" if self.match is PathMatch.DEFAULT else f"{self.host or '*'}{self.path}"
@@ -93,6 +97,8 @@ class Named:
     """An object whose class is named after its kind. `key` is namespace/name."""
 
     key: str
+    is_new: bool = False
+    """Whether it was created so recently that its controller may not have written a status yet."""
 
     @property
     def kind(self) -> str:
@@ -118,6 +124,8 @@ class Route(Named):
     """What all kinds of route have in common."""
 
     rules: tuple[Rule, ...] = ()
+    unknown_settings: tuple[str, ...] = ()
+    """Its fields and annotations that known_settings.py does not list."""
 
     @property
     def backends(self) -> tuple[Backend, ...]:
@@ -160,6 +168,7 @@ class IngressRoute(Route):
     class_name: str = ""
     entry_points: tuple[str, ...] = ()
     has_tls: bool = False
+    is_in_old_group: bool = False
     certificates: tuple[Certificate, ...] = ()
 
     @property
@@ -317,10 +326,13 @@ class Survey:
     policies: Listed[RawObject] = field(default_factory=Listed)
     grants: Listed[RawObject] = field(default_factory=Listed)
     middlewares: frozenset[str] | None = None
-    """The keys of Traefik's Middlewares."""
+    """The keys of Traefik's Middlewares; None unless all could be listed."""
     doubts: tuple[str, ...] = ()
     """Why the controller may choose another rule for the URL."""
     miss: Miss | None = None
     """Why the route does not take the URL, if none does and it only comes closest."""
-    allow_lists: frozenset[str] = frozenset()
-    """The keys of the Middlewares that admit clients by the source IP of their connections."""
+    elsewhere: frozenset[str] = frozenset()
+    """The routes of controllers to which the URL does not lead."""
+    middleware_objects: tuple[RawObject, ...] = ()
+    config_maps: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """The data of ingress-nginx's ConfigMaps that could be read, by key."""

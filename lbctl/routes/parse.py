@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from config.model import Requirement, Selector
 from lbctl.documents.trees import at, objects_at
-from lbctl.routes import traefik_rules
+from lbctl.routes import known_settings, traefik_rules
 from lbctl.routes.model import (
     CLASS_ANNOTATION,
     Backend,
@@ -30,6 +31,8 @@ from metallb_py.kube.objects import Condition, RawObject
 Tree = Mapping[str, Any]
 _DEFAULT_CLASS: Final = "ingressclass.kubernetes.io/is-default-class"
 _MATCHES: Final = {"Exact": PathMatch.EXACT, "Prefix": PathMatch.PREFIX, "PathPrefix": PathMatch.PREFIX}
+_NEW: Final = timedelta(seconds=90)
+"""ingress-nginx publishes addresses once a minute."""
 
 
 def ingress(raw: RawObject) -> Ingress:
@@ -47,7 +50,14 @@ def ingress(raw: RawObject) -> Ingress:
         addresses=tuple(at(entry, "ip", "") or at(entry, "hostname", "") for entry in published),
         certificates=tuple(certificates),
         annotations=raw.metadata.annotations or {},
+        unknown_settings=tuple(known_settings.unknown_annotations(raw.metadata.annotations or {})),
+        is_new=_is_new(raw),
     )
+
+
+def _is_new(raw: RawObject) -> bool:
+    created = raw.metadata.creation_timestamp
+    return bool(created) and abs(datetime.now(UTC) - datetime.fromisoformat(created)) < _NEW
 
 
 def _ingress_rules(raw: RawObject) -> Iterator[Rule]:
@@ -78,7 +88,8 @@ def http_route(raw: RawObject) -> HTTPRoute:
         answers[_parent(status.get("parentRef", {}), namespace)] = _conditions(status, raw)
     asked = [_parent(reference, namespace) for reference in objects_at(raw.document, "spec.parentRefs")]
     parents = tuple(replace(parent, conditions=answers.get(parent, ())) for parent in asked)
-    return HTTPRoute(key=raw.key, rules=tuple(_route_rules(raw)), parents=parents)
+    unknown = known_settings.unknown_in_http_route(at(raw.document, "spec", dict[str, Any]()))
+    return HTTPRoute(key=raw.key, rules=tuple(_route_rules(raw)), parents=parents, unknown_settings=tuple(unknown))
 
 
 def _key(reference: Tree, namespace: str) -> str:
@@ -96,13 +107,16 @@ def _route_rules(raw: RawObject) -> Iterator[Rule]:
     for position, rule in enumerate(rules):
         priority = len(rules) - position
         backends = tuple(_route_backends(rule, raw.metadata.namespace))
+        filters = objects_at(rule, "filters")
+        references = [entry["extensionRef"] for entry in filters if known_settings.is_middleware(entry)]
+        middlewares = tuple(_key(reference, raw.metadata.namespace) for reference in references)
         for match in objects_at(rule, "matches") or [{}]:
             how = _MATCHES.get(at(match, "path.type", "PathPrefix"), PathMatch.PATTERN)
             needs = tuple(_needs(match))
             path = at(match, "path.value", "/")
-            has_filters = bool(rule.get("filters"))
             for host in hosts:
-                yield Rule(host, path, how, backends, needs, has_filters, priority=priority, specificity=_specificity(match))
+                parsed = Rule(host, path, how, backends, needs, bool(filters), middlewares=middlewares)
+                yield replace(parsed, priority=priority, specificity=_specificity(match))
 
 
 def _specificity(match: Tree) -> int:
@@ -142,7 +156,20 @@ def ingress_route(raw: RawObject) -> IngressRoute:
         entry_points=tuple(at(raw.document, "spec.entryPoints", list[str]())),
         has_tls=at(raw.document, "spec", dict[str, Any]()).get("tls") is not None,
         certificates=(Certificate((), f"{namespace}/{secret}"),) if secret else (),
+        is_in_old_group=is_in_old_group(raw),
+        unknown_settings=tuple(known_settings.unknown_in_ingress_route(at(raw.document, "spec", dict[str, Any]()))),
     )
+
+
+def is_in_old_group(raw: RawObject) -> bool:
+    """Return whether an object is in the API group that Traefik 3 no longer reads."""
+    return at(raw.document, "apiVersion", "").startswith("traefik.containo.us/")
+
+
+def middleware_reference(reference: Tree, namespace: str) -> str:
+    """Return a reference to a Middleware as namespace/name, or as name@provider."""
+    name = at(reference, "name", "")
+    return name if "@" in name else _key(reference, namespace)
 
 
 def _traefik_rules(route: Tree, raw: RawObject) -> Iterator[Rule]:
@@ -153,14 +180,20 @@ def _traefik_rules(route: Tree, raw: RawObject) -> Iterator[Rule]:
             backends.append(Backend(_key(service, raw.metadata.namespace), port, at(service, "kind", "Service")))
     # In multi-layer routing, a route without Services passes requests on to those that name it as their parent.
     is_layered = not backends or bool(objects_at(raw.document, "spec.parentRefs"))
-    own_middlewares = [entry for entry in objects_at(route, "middlewares") if "@" not in at(entry, "name", "")]
-    middlewares = tuple(_key(entry, raw.metadata.namespace) for entry in own_middlewares)
+    middlewares = tuple(middleware_reference(entry, raw.metadata.namespace) for entry in objects_at(route, "middlewares"))
     match = at(route, "match", "")
     priority = at(route, "priority", 0) or len(match.encode())
     for rule in traefik_rules.alternatives(match):
         unknown = (*rule.unknown, "parentRefs") if is_layered else rule.unknown
+        old_syntax = "" if "syntax" in route else rule.old_syntax
         yield replace(
-            rule, backends=tuple(backends), has_filters=is_layered, unknown=unknown, priority=priority, middlewares=middlewares
+            rule,
+            backends=tuple(backends),
+            has_filters=is_layered,
+            unknown=unknown,
+            priority=priority,
+            middlewares=middlewares,
+            old_syntax=old_syntax,
         )
 
 
@@ -198,6 +231,7 @@ def gateway(raw: RawObject) -> Gateway:
         class_name=at(raw.document, "spec.gatewayClassName", ""),
         addresses=tuple(at(entry, "value", "") for entry in objects_at(raw.document, "status.addresses")),
         listeners=tuple(listeners),
+        is_new=_is_new(raw),
         conditions=_conditions(raw.document.get("status", {}), raw),
     )
 

@@ -12,12 +12,13 @@ from controller.gateways.ownership import GROUP
 from lbctl.facts import api, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
 from lbctl.routes import matching, parse, read, selection
+from lbctl.routes.controllers import controller_of
 from lbctl.routes.model import Gateway, Ingress, IngressRoute, Route, Routing, Survey
 from lbctl.routes.url import Url
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.objects import RawObject
-from metallb_py.kube.resources import INGRESSES, NETWORK_POLICIES, SECRETS, Resource
+from metallb_py.kube.resources import CONFIG_MAPS, INGRESSES, NETWORK_POLICIES, SECRETS, Resource
 
 BACKENDS_MAX: Final = 10
 """For how many backends the Pods are tried."""
@@ -62,7 +63,7 @@ def of_request(routing: Routing, url: Url, resolved: tuple[str, ...], facts: Fac
     """Like of_url(), for routes that have been read."""
     choice = selection.choose(url, resolved, routing, facts)
     survey = Survey(routing) if choice.route is None else of_routes(routing, choice.route)
-    return replace(survey, url=url, resolved=resolved, doubts=choice.doubts, miss=choice.miss)
+    return replace(survey, url=url, resolved=resolved, doubts=choice.doubts, miss=choice.miss, elsewhere=choice.elsewhere)
 
 
 async def of_backend(client: KubeClient, namespace: str, service: str) -> Survey | None:
@@ -78,26 +79,48 @@ def of_routes(routing: Routing, *routes: Route) -> Survey:
     return Survey(routing, tuple(entries.values()), routes)
 
 
+async def of_all(client: KubeClient, routing: Routing, facts: Facts, namespace: str) -> Survey:
+    """Return the survey of all routes, without their Secrets. The facts should have all Pods."""
+    survey = of_routes(routing, *routing.routes)
+    if not survey.routes:
+        return survey
+    return await with_config_maps(client, await _with_lists(client, survey, namespace), facts)
+
+
 async def with_references(client: KubeClient, survey: Survey, namespace: str) -> Survey:
     """Return the survey with the objects that can keep a request from a backend."""
+    return await with_secrets(client, await _with_lists(client, survey, namespace))
+
+
+async def with_secrets(client: KubeClient, survey: Survey) -> Survey:
+    """Return the survey with whether each TLS Secret exists."""
     ingresses = [route for route in survey.routes if isinstance(route, Ingress | IngressRoute)]
-    secret_keys = {certificate.secret for ingress in ingresses for certificate in ingress.certificates}
-    secrets = {key: await _secret_exists(client, key) for key in sorted(secret_keys - {""})}
-    policies, grants, *middlewares = await asyncio.gather(
+    keys = {certificate.secret for ingress in ingresses for certificate in ingress.certificates}
+    return replace(survey, secrets={key: await _secret_exists(client, key) for key in sorted(keys - {""})})
+
+
+async def _with_lists(client: KubeClient, survey: Survey, namespace: str) -> Survey:
+    policies, grants, current, former = await asyncio.gather(
         *(read.listed(client, kind, lambda raw: raw, namespace) for kind in (NETWORK_POLICIES, REFERENCE_GRANTS, *MIDDLEWARES))
     )
-    allow_lists = frozenset(raw.key for listing in middlewares for raw in listing if _is_allow_list(raw))
-    survey = replace(survey, secrets=secrets, policies=policies, grants=grants, allow_lists=allow_lists)
-    if not all(listing.complete for listing in middlewares):
-        return survey
-    return replace(survey, middlewares=frozenset(raw.key for listing in middlewares for raw in listing))
+    middlewares = (*current, *former)
+    keys = frozenset(raw.key for raw in middlewares) if current.complete and former.complete else None
+    return replace(survey, policies=policies, grants=grants, middlewares=keys, middleware_objects=middlewares)
 
 
-def _is_allow_list(middleware: RawObject) -> bool:
-    """With an ipStrategy, it reads the IP from X-Forwarded-For."""
-    spec = middleware.document.get("spec") or {}
-    allow_list = spec.get("ipAllowList") or spec.get("ipWhiteList") or {}
-    return bool(allow_list) and "ipStrategy" not in allow_list
+async def with_config_maps(client: KubeClient, survey: Survey, facts: Facts) -> Survey:
+    """Return the survey with the ConfigMaps of its controllers, as far as the user may read them."""
+    keys = {controller_of(entry, survey.routing, facts).config_map for entry in survey.entries}
+    config_maps: dict[str, Mapping[str, str]] = {}
+    for key in sorted(keys - {""}):
+        namespace, _, name = key.partition("/")
+        try:
+            config_maps[key] = (await client.get(CONFIG_MAPS, name, namespace)).data or {}
+        except NotFound:
+            config_maps[key] = {}
+        except KubeError:
+            continue
+    return replace(survey, config_maps=config_maps)
 
 
 async def _secret_exists(client: KubeClient, key: str) -> bool | None:

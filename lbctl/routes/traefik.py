@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from lbctl.facts.model import PodInfo
@@ -15,12 +15,14 @@ from metallb_py.kube.objects import Service
 ROUTER: Final = "traefik.ingress.kubernetes.io/router"
 CRD_PROVIDER: Final = "providers.kubernetescrd"
 INGRESS_PROVIDER: Final = "providers.kubernetesingress"
+CROSS_NAMESPACE: Final = f"{CRD_PROVIDER}.allowcrossnamespace"
 _INTERNAL_ENTRY_POINT: Final = "traefik"
 _STRICT_PREFIXES: Final = f"{INGRESS_PROVIDER}.strictprefixmatching"
 _LOWEST_PRIORITY: Final = -(2**31)
 _INGRESS_MATCHERS: Final = {"Path": PathMatch.EXACT, "PathPrefix": PathMatch.PREFIX, "PathRegexp": PathMatch.PATTERN}
 _PROGRAM: Final = re.compile(r"(.*[/-])?traefik(-hub)?([:@][^/]*)?")
 """Its image or command, but not traefik/whoami or traefik-forward-auth."""
+_VERSION: Final = re.compile(r"[^@]*traefik:v?(\d)\b.*")
 _TCP_ADDRESS: Final = re.compile(r".*:(\d{1,5})(?:/tcp)?", re.IGNORECASE)
 
 
@@ -33,7 +35,8 @@ class Settings:
     """The static configuration of some Pods. If it comes from a file or from variables, it is not `known`."""
 
     def __init__(self, pods: Iterable[PodInfo] | None) -> None:
-        self._flags = common_flags(pods or ())
+        self._pods = tuple(pods or ())
+        self._flags = common_flags(self._pods)
         self.known = any(name.startswith("providers.") for name in self._flags)
         self.ports: dict[str, int] = {}
         """The TCP ports of the entry points, by their names in lower case."""
@@ -42,6 +45,13 @@ class Settings:
             address = _TCP_ADDRESS.fullmatch(value)
             if name and address:
                 self.ports[name[1]] = int(address[1])
+
+    @property
+    def version(self) -> int | None:
+        """Its major version, if the tags of all Pods' images name the same."""
+        tags = [_VERSION.fullmatch(image) for pod in self._pods for image in pod.images]
+        versions = {int(tag[1]) for tag in tags if tag}
+        return versions.pop() if len(versions) == 1 else None
 
     def is_on(self, option: str) -> bool:
         """Return whether a flag turns an option on, as any flag below it does too."""
@@ -56,6 +66,10 @@ class Settings:
         """Return the entry points that a route names, or else the default ones."""
         defaults = [name for name in self.ports if self.is_on(f"entrypoints.{name}.asdefault")]
         return named_entry_points(route) or defaults or [name for name in self.ports if name != _INTERNAL_ENTRY_POINT]
+
+    def middlewares_at(self, entry_point: str) -> list[str]:
+        """Return the middlewares that an entry point adds to all its routes."""
+        return values_of(self._flags.get(f"entrypoints.{entry_point}.http.middlewares", ""))
 
     def redirects(self, entry_point: str) -> bool:
         """Return whether an entry point answers every request with a redirect."""
@@ -79,7 +93,7 @@ class Settings:
         if not entry_point:
             is_usual = not named_entry_points(route) and (scheme == "http" or asks_for_tls(route))
             return Fit.YES if is_usual else Fit.MAYBE
-        if _has_nginx_class(route):
+        if has_nginx_class(route):
             return Fit.YES
         fit = Fit.of(entry_point in self.entry_points_of(route) and scheme == self.scheme_of(route, entry_point))
         has_selector = isinstance(route, IngressRoute) and self.is_on(f"{CRD_PROVIDER}.labelselector")
@@ -87,25 +101,57 @@ class Settings:
 
     def obstacle(self, route: IngressRoute) -> tuple[str, str] | None:
         """Return why an IngressRoute is not served, and the remedy."""
-        if not self.known:
-            return None
-        if not self.is_on(CRD_PROVIDER):
-            return "this Traefik reads no IngressRoutes", f"Start it with --{CRD_PROVIDER}."
-        watched = values_of(self._flags.get(f"{CRD_PROVIDER}.namespaces", ""))
-        if watched and route.namespace not in watched:
-            advice = f"Change its --{CRD_PROVIDER}.namespaces, or move the IngressRoute."
-            return f"the controller watches only namespace {', '.join(watched)}", advice
+        why_unread = self.why_unread(route.kind, route.namespace, is_old=route.is_in_old_group)
+        if why_unread or not self.known:
+            return why_unread
         own_class = self._flags.get(f"{CRD_PROVIDER}.ingressclass", "")
         classes = values_of(own_class) if own_class else ["traefik", ""]
         if classes and route.class_name not in classes:
             advice = f"Annotate it with kubernetes.io/ingress.class: {classes[0]}, or change --{CRD_PROVIDER}.ingressclass."
             return f"this Traefik takes only IngressRoutes of class {classes[0]}", advice
-        existing = {flag.split(".")[1] for flag in self._flags if flag.startswith("entrypoints.")}
-        wanted = named_entry_points(route)
-        if existing and wanted and {*existing, _INTERNAL_ENTRY_POINT}.isdisjoint(wanted):
-            text = f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}"
-            return text, "Correct spec.entryPoints."
+        text = self.why_no_entry_point(route.entry_points)
+        return (text, "Correct spec.entryPoints.") if text else None
+
+    def why_no_entry_point(self, wanted: Collection[str]) -> str:
+        """Return a message if none of these entry points exists. Their names are the only part of a flag whose case counts."""
+        names = (re.match(r"(?i)--entrypoints\.([^.=]+)", argument) for pod in self._pods for argument in pod.arguments)
+        existing = {name[1] for name in names if name}
+        if self.known and existing and wanted and {*existing, _INTERNAL_ENTRY_POINT}.isdisjoint(wanted):
+            return f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}"
+        return ""
+
+    def why_unread(self, kind: str, namespace: str, *, is_old: bool) -> tuple[str, str] | None:
+        """Return why one of its own custom resources is not read, and the remedy. `is_old` is about the API group."""
+        if is_old and self.version == 3:
+            return (
+                "Traefik 3 ignores the API group traefik.containo.us",
+                f"Create the {kind} with apiVersion: traefik.io/v1alpha1.",
+            )
+        if self.known and not self.is_on(CRD_PROVIDER):
+            return f"this Traefik reads no {kind}s", f"Start it with --{CRD_PROVIDER}."
+        watched = values_of(self._flags.get(f"{CRD_PROVIDER}.namespaces", ""))
+        if watched and namespace not in watched:
+            advice = f"Change its --{CRD_PROVIDER}.namespaces, or move the {kind}."
+            return f"the controller watches only namespace {', '.join(watched)}", advice
         return None
+
+    def mistake_in(self, rule: Rule) -> str:
+        """Return what it is known to reject in the `match` of a rule."""
+        has_new_syntax = self.version == 3 and self.known and self._flags.get("core.defaultrulesyntax") != "v2"
+        if rule.old_syntax and has_new_syntax:
+            return f"{rule.old_syntax}, which only Traefik 2 accepts"
+        return rule.mistake
+
+    def doubts(self, route: IngressRoute) -> Iterator[str]:
+        """Yield what may keep it from serving an IngressRoute, which has no status that would tell."""
+        if route.is_in_old_group and self.version is None:
+            yield "whether this Traefik still reads traefik.containo.us"
+        if self.is_on(f"{CRD_PROVIDER}.labelselector"):
+            yield f"--{CRD_PROVIDER}.labelselector"
+        if self.version == 2 or self._flags.get("core.defaultrulesyntax") == "v2":
+            yield "a match in the syntax of Traefik 2"
+        elif self.version is None:
+            yield from (rule.old_syntax for rule in route.rules if rule.old_syntax)
 
     def backend_obstacle(self, route: IngressRoute, service: Service) -> tuple[str, str] | None:
         """Return why an IngressRoute may not use a Service, and the remedy."""
@@ -122,7 +168,7 @@ class Settings:
 
 def path_fit(route: Route, rule: Rule, path: str, settings: Settings) -> Fit:
     """Compare a path as Traefik does. Outside the Gateway API, a prefix is plain text: /api matches /api-docs."""
-    if _has_nginx_class(route):
+    if has_nginx_class(route):
         return matching.path_fit(route, rule, path)
     match = _path_matcher(route, rule)
     if match is PathMatch.EXACT:
@@ -180,7 +226,7 @@ def _ingress_priorities(ingress: Ingress, rule: Rule, settings: Settings) -> tup
     if match is PathMatch.PREFIX and rule.path != "/":
         bare = rule.path.removesuffix("/")
         strict = f"(Path(`{bare}`) || PathPrefix(`{bare}/`))"
-        if not settings.known or _has_nginx_class(ingress):
+        if not settings.known or has_nginx_class(ingress):
             paths.append(strict)
         elif settings.is_on(_STRICT_PREFIXES):
             paths = [strict]
@@ -188,7 +234,7 @@ def _ingress_priorities(ingress: Ingress, rule: Rule, settings: Settings) -> tup
     return min(lengths), max(lengths)
 
 
-def _has_nginx_class(route: Route) -> bool:
+def has_nginx_class(route: Route) -> bool:
     """Such an Ingress is served by Traefik's imitation of ingress-nginx."""
     return isinstance(route, Ingress) and "nginx" in route.wanted_class
 

@@ -231,6 +231,8 @@ def _rows(
             causes = list(path.gaps)
             if path.route is not None:
                 causes += lost.of_ingress(path.route, path.controllers)
+            for login in path.logins:
+                causes += lost.of_cluster_ip(login)
             yield _subject(path.kind, path.key), _loss(lost, causes, path.controllers)
         for key in site.dns:
             yield _subject(Kind.DNS, key), _loss(lost, lost.of_cluster_ip(key), [])

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from config.codes import CODES
 from config.model import ServiceKey
-from lbctl.analysis.outages.limits import UNKNOWN, Cause
+from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause
+from lbctl.analysis.requests.path import FollowedRoute, follow_each
 from lbctl.applications import Applications
 from lbctl.facts.model import Environment, Facts
 from lbctl.routes.controllers import controller_of, published_services
 from lbctl.routes.matching import entries_of
-from lbctl.routes.model import Entry, HTTPRoute, Ingress, Route, Routing
+from lbctl.routes.model import Backend, Entry, HTTPRoute, Ingress, Route, Routing
 from metallb_py.kube.objects import Service
 
 
@@ -24,14 +26,16 @@ class RoutePath:
     gaps: tuple[Cause, ...]
     route: Route | None = None
     controllers: tuple[ServiceKey, ...] = ()
+    logins: tuple[ServiceKey, ...] = ()
 
 
 def route_paths(facts: Facts, applications: Applications, ours: Container[ServiceKey]) -> Iterator[RoutePath]:
     """Yield all routes except those inside a mesh. `ours` are the Services of this installation."""
     routing = replace(applications.routing, ingresses=applications.ingresses)
-    facts = replace(facts, environment=Environment(pods=applications.traefik_pods))
+    facts = replace(facts, environment=Environment(pods=applications.pod_settings))
     fronts: dict[str, Sequence[Service]] = {}
-    for route in routing.routes:
+    for followed in follow_each(replace(applications.survey, routing=routing, routes=routing.routes), facts):
+        route = followed.route
         if isinstance(route, HTTPRoute) and {parent.kind for parent in route.parents} == {"Service"}:
             continue
         services: list[Service] = []
@@ -40,8 +44,13 @@ def route_paths(facts: Facts, applications: Applications, ours: Container[Servic
                 fronts[str(entry)] = _front(entry, routing, facts)
             services += fronts[str(entry)]
         keys = dict.fromkeys(ServiceKey(service.key) for service in services)
-        gaps = tuple(map(_not_followed, _foreign_parts(route)))
-        yield RoutePath(route.kind, route.key, gaps, route, tuple(key for key in keys if key in ours))
+        controllers = tuple(key for key in keys if key in ours)
+        logins = tuple(ServiceKey(login.key) for login in followed.logins if _has_pods(login, facts))
+        gaps = [_not_followed(part) for part in _foreign_parts(route)]
+        gaps += [Cause(NO_OUTAGE, unchecked=reason) for reason in _assumptions(followed, facts)]
+        if controllers:
+            gaps += _failures(followed)
+        yield RoutePath(route.kind, route.key, tuple(gaps), route, controllers, logins)
     for other in routing.other_routes:
         yield RoutePath(other.kind, other.key, (_not_followed(f"the kind {other.kind}"),))
 
@@ -49,6 +58,30 @@ def route_paths(facts: Facts, applications: Applications, ours: Container[Servic
 def _front(entry: Entry, routing: Routing, facts: Facts) -> Sequence[Service]:
     """An Ingress without a published address counts as broken. Many Gateways have none, and no IngressRoute has."""
     return published_services(entry, facts) if isinstance(entry, Ingress) else controller_of(entry, routing, facts).services
+
+
+def _has_pods(login: Backend, facts: Facts) -> bool:
+    service = facts.service(login.key)
+    return login.kind == "Service" and service is not None and service.spec.type != "ExternalName"
+
+
+def _assumptions(followed: FollowedRoute, facts: Facts) -> Iterator[str]:
+    """Yield what the forecast of a route leaves out."""
+    for login in followed.logins:
+        if not _has_pods(login, facts):
+            yield f"the login service {login}: it leads to no known Pod"
+    for name in followed.opaque:
+        yield f"{name}: lbctl cannot read whether it adds a login service"
+    for finding in followed.findings:
+        if finding.advisory:
+            yield f"routes with the warning {finding.code} ({CODES[finding.code].title}): `lbctl doctor` names them"
+
+
+def _failures(followed: FollowedRoute) -> Iterator[Cause]:
+    """Yield why `lbctl explain` fails a route. NodeLoss itself says that a backend leads to no Pod."""
+    for finding in followed.findings:
+        if not finding.advisory and not (finding.code in {"LB012", "LB204"} and followed.route.backends):
+            yield Cause(UNKNOWN, f"it fails now: {finding.text}", f"Run `lbctl explain {followed.route.kind.lower()}/NAME`.")
 
 
 def _foreign_parts(route: Route) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Final
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.requests import controller_flags
-from lbctl.analysis.requests.results import doubtful, failed, some, undecided, unread
+from lbctl.analysis.requests.results import doubtful, failed, some, too_new, undecided, unread
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import Controller, external_addresses, reported_services, services_at, tcp_ports
 from lbctl.routes.model import Gateway, Ingress
@@ -52,6 +52,8 @@ def _unpublished(entry: Ingress | Gateway, controller: Controller, facts: Facts)
     source = controller_flags.published_service(controller, entry)
     if source and facts.has_read("services", source) and facts.service(source) is None:
         text = f"the controller publishes the address of Service {source}, which does not exist"
+    elif entry.is_new and (controller.addresses or controller.host_pods or not controller.services):
+        return too_new(ADDRESS, text)
     elif source and any(service.key == source for service in controller.services) and controller.addresses:
         text += f", although it is set to publish that of Service {source}"
         advice = f"The controller may ignore {entry}, or lack a permission. See {controller.log}."

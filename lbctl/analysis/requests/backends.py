@@ -14,6 +14,7 @@ from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.documents.trees import at, objects_at
 from lbctl.facts.model import Facts
+from lbctl.routes import known_settings
 from lbctl.routes.controllers import Controller, ports_to
 from lbctl.routes.model import Backend, HTTPRoute, Ingress, IngressRoute, Route, Survey
 from lbctl.routes.traefik import CRD_PROVIDER, Settings
@@ -38,6 +39,8 @@ def follow(backend: Backend, route: Route, controllers: Sequence[Controller], su
     if service is None:
         yield _missing(backend, route, facts)
         return
+    if annotations := list(known_settings.unknown_annotations(service.metadata.annotations or {})):
+        yield Hop("settings", State.NOT_TESTED, f"lbctl does not check {some(annotations)}")
     if isinstance(route, HTTPRoute) and service.metadata.namespace != route.namespace:
         yield _grant(service, route, survey)
     if isinstance(route, IngressRoute) and (obstacle := Settings(controllers[0].pods).backend_obstacle(route, service)):
@@ -58,6 +61,10 @@ def follow(backend: Backend, route: Route, controllers: Sequence[Controller], su
         yield doubtful(
             "policy", "LB209", f"NetworkPolicy {some(blocking)} does not admit the controller's Pod {clients[0].key}"
         )
+    elif limiting := policies.limiting_egress(clients, survey.policies):
+        yield Hop("policy", State.NOT_TESTED, f"NetworkPolicy {some(limiting)} limits where the controller may connect to")
+    elif not survey.policies.complete:
+        yield unread("policy", "NetworkPolicies")
 
 
 def to_pods(service: Service, ports: Sequence[ServicePort], facts: Facts) -> Iterator[Hop]:

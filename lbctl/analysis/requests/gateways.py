@@ -7,7 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from lbctl.analysis.explain.hops import Hop, State
-from lbctl.analysis.requests.results import doubtful, failed, some, unread
+from lbctl.analysis.requests.ingresses import TLS, UNREAD_CERTIFICATE
+from lbctl.analysis.requests.results import doubtful, failed, some, too_new, unread
 from lbctl.facts.model import Facts
 from lbctl.routes import matching
 from lbctl.routes.controllers import Controller, pod_ports_behind, ports_to
@@ -73,10 +74,14 @@ def status(gateway: Gateway, controller: Controller, survey: Survey, facts: Fact
     """Judge the listeners, and the Gateway's own conditions unless a listener explains them."""
     listeners = [_listener(listener, controller, facts) for listener in used_listeners(gateway, survey)]
     yield from listeners
+    if any(listener.protocol == "HTTPS" for listener in used_listeners(gateway, survey)):
+        yield Hop(TLS, State.NOT_TESTED, UNREAD_CERTIFICATE)
     if any(hop.state is State.FAIL for hop in listeners):
         return
     if rejection := _rejection("status", gateway.conditions):
         yield rejection
+    elif not _is_accepted(gateway.conditions) and gateway.is_new:
+        yield too_new("status", "no controller has accepted it")
     elif not _is_accepted(gateway.conditions):
         advice = f"Check that the controller watches namespace {gateway.namespace}, and see {controller.log}."
         result = doubtful if gateway.addresses else failed

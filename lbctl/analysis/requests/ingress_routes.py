@@ -1,4 +1,4 @@
-"""The hops that only Traefik's IngressRoute has: its controller, its entry points and its Middlewares."""
+"""The hops that only Traefik's IngressRoute has: its controller, its entry points and its address."""
 
 from __future__ import annotations
 
@@ -22,16 +22,9 @@ def hops(route: IngressRoute, controller: Controller, survey: Survey, facts: Fac
     settings = Settings(controller.pods)
     if obstacle := settings.obstacle(route):
         yield failed(CONTROLLER, "LB206", *obstacle)
-    elif not settings.known:
-        yield Hop(CONTROLLER, State.NOT_TESTED, "Traefik's settings are unknown, and with them its entry points")
-    elif controller.addresses and settings.ports:
+    elif settings.known and controller.addresses and settings.ports:
         yield entry_points.hop(route, controller, survey, facts)
     yield _address(controller, facts)
-    named = [key for rule in route.rules for key in rule.middlewares]
-    missing = [key for key in named if survey.middlewares is not None and key not in survey.middlewares]
-    if missing:
-        advice = "Create it, or correct its name and namespace. Traefik drops the rules that name it."
-        yield failed("middleware", "LB206", f"Middleware {some(missing)} does not exist", advice)
 
 
 def _address(controller: Controller, facts: Facts) -> Hop:

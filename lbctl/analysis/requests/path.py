@@ -14,7 +14,19 @@ from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import predict
-from lbctl.analysis.requests import addresses, backends, entry_points, gateways, ingress_routes, ingresses, rules
+from lbctl.analysis.requests import (
+    addresses,
+    allow_lists,
+    backends,
+    controller_settings,
+    entry_points,
+    gateways,
+    ingress_routes,
+    ingresses,
+    logins,
+    rules,
+)
+from lbctl.analysis.requests.middlewares import Chain
 from lbctl.facts.model import Facts
 from lbctl.output import not_checked
 from lbctl.routes.controllers import (
@@ -28,7 +40,7 @@ from lbctl.routes.controllers import (
     tcp_ports,
 )
 from lbctl.routes.matching import entries_of
-from lbctl.routes.model import Gateway, HTTPRoute, Ingress, IngressRoute, Miss, Named, Route, Survey
+from lbctl.routes.model import Backend, Gateway, HTTPRoute, Ingress, IngressRoute, Miss, Named, Route, Survey
 from metallb_py.kube.objects import Service
 
 
@@ -82,28 +94,52 @@ class RequestPath:
         return [finding for section in self.sections for finding in section.findings]
 
 
+@dataclass(frozen=True, slots=True)
+class FollowedRoute:
+    """The sections of a route behind its controller's Service. `opaque` names the settings that could not be read."""
+
+    route: Route
+    sections: tuple[Section, ...]
+    logins: tuple[Backend, ...]
+    opaque: tuple[str, ...]
+
+    @property
+    def findings(self) -> list[Finding]:
+        """The findings of all sections."""
+        return [finding for section in self.sections for finding in section.findings]
+
+
 def follow(survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]] | None = None) -> RequestPath:
     """Return the path of the surveyed requests. `probed` has the results of the speakers' probes, by Service."""
-    return _Walk(survey, facts, probed or {}).path()
+    return _Walk(survey, facts, probed or {}, {}).path()
+
+
+def follow_each(survey: Survey, facts: Facts) -> Iterator[FollowedRoute]:
+    """Yield what follow() finds about each route alone, for the subcommands that cover a whole cluster."""
+    fronts: dict[str, Section] = {}
+    for route in survey.routes:
+        alone = replace(survey, routes=(route,), entries=tuple(entries_of(route, survey.routing)))
+        walk = _Walk(alone, facts, {}, fronts)
+        followed = walk.route(route)
+        yield replace(followed, sections=(*walk.gateways(), *followed.sections))
 
 
 class _Walk:
-    """Builds the sections of one path."""
+    """Builds the sections of one path. `fronts` keeps those of controllers' Services, which are slow to build."""
 
-    def __init__(self, survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]]) -> None:
+    def __init__(self, survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]], fronts: dict[str, Section]) -> None:
         self._survey = survey
         self._facts = facts
         self._probed = probed
         self._controllers = {str(entry): controller_of(entry, survey.routing, facts) for entry in survey.entries}
-        keys: list[str] = [service.key for controller in self._controllers.values() for service in controller.services]
-        keys += [key for entry in survey.entries for key in reported_services(entry, facts)]
-        self._fronts = {key: self._front(key) for key in dict.fromkeys(keys)}
+        self._fronts = fronts
 
     def path(self) -> RequestPath:
-        sections = [*self._url(), *self._fronts.values()]
-        sections += [self._gateway(entry) for entry in self._survey.entries if isinstance(entry, Gateway)]
+        keys: list[str] = [service.key for controller in self._controllers.values() for service in controller.services]
+        keys += [key for entry in self._survey.entries for key in reported_services(entry, self._facts)]
+        sections = [*self._url(), *map(self._front, dict.fromkeys(keys)), *self.gateways()]
         for route in self._survey.routes:
-            sections += [section for section in self._route(route) if section not in sections]
+            sections += [section for section in self.route(route).sections if section not in sections]
         return RequestPath(tuple(sections), tuple(self._controllers.values()), *_summary(sections))
 
     def _url(self) -> Iterator[Section]:
@@ -118,7 +154,15 @@ class _Walk:
         if not survey.routes:
             yield Section(Stage.ROUTING, "the routes", (rules.unmatched(survey.url, survey, self._facts),))
 
+    def gateways(self) -> list[Section]:
+        return [self._gateway(entry) for entry in self._survey.entries if isinstance(entry, Gateway)]
+
     def _front(self, key: str) -> Section:
+        if key not in self._fronts:
+            self._fronts[key] = self._new_front(key)
+        return self._fronts[key]
+
+    def _new_front(self, key: str) -> Section:
         """Return the hops of the controller's Service, without the ports that the request does not use."""
         facts = self._facts
         title = f"Service {key}"
@@ -151,10 +195,10 @@ class _Walk:
 
     def _address(self, entry: Ingress | Gateway, earlier: Sequence[Hop]) -> Hop:
         controller = self._controllers[str(entry)]
-        service_fails = any(self._fronts[service.key].fails for service in controller.services)
-        is_explained = service_fails or any(hop.state is State.FAIL for hop in earlier)
-        if not entry.addresses and is_explained:
-            return Hop(addresses.ADDRESS, State.NOT_TESTED, "none is published while another hop fails")
+        if not entry.addresses:
+            service_fails = any(self._front(service.key).fails for service in controller.services)
+            if service_fails or any(hop.state is State.FAIL for hop in earlier):
+                return Hop(addresses.ADDRESS, State.NOT_TESTED, "none is published while another hop fails")
         return addresses.address(entry, controller, self._facts)
 
     def _gateway(self, gateway: Gateway) -> Section:
@@ -166,7 +210,7 @@ class _Walk:
             hops += gateways.routes(gateway, self._survey)
         return self._section(gateway, hops)
 
-    def _route(self, route: Route) -> list[Section]:
+    def route(self, route: Route) -> FollowedRoute:
         survey = self._survey
         controllers = [self._controllers[str(entry)] for entry in entries_of(route, survey.routing)]
         behind = []
@@ -189,9 +233,26 @@ class _Walk:
             if self._has_all_rules(route) and not any(section.fails for section in behind):
                 hops += gateways.references(route)
         hops += rules.rules(route, controllers, survey.routing)
+        login_services: list[Backend] = []
+        opaque = []
+        for controller in controllers:
+            chain = Chain(route, controller, survey)
+            opaque += [f"the middleware {reference}" for reference in chain.opaque]
+            if controller_settings.has_unread_config(controller, survey):
+                opaque.append(f"ConfigMap {controller.config_map}")
+            login_services += logins.of_route(route, controller, chain, survey, self._facts)
+            on_the_way = [*controller_settings.hops(route, controller, survey), *chain.hops]
+            on_the_way += allow_lists.hops(route, controller, chain, survey, self._facts)
+            hops += [hop for hop in on_the_way if hop not in hops]
         if not any(hop.state is State.FAIL for hop in hops):
             hops += rules.choice(survey)
-        return [self._section(route, hops), *behind]
+            hops += rules.application(route)
+        distinct_logins = tuple(dict.fromkeys(login_services))
+        asked = [
+            Section(Stage.BACKEND, f"the login service {login}", tuple(logins.hops(login, self._facts)))
+            for login in distinct_logins
+        ]
+        return FollowedRoute(route, (self._section(route, hops), *asked, *behind), distinct_logins, tuple(opaque))
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:
         """A route's conditions do not say which of its rules they are about."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from config.selectors import matches
 from lbctl.analysis.services import network_policies
-from lbctl.documents.trees import objects_at
+from lbctl.documents.trees import at, objects_at
 from lbctl.facts.model import Facts, PodInfo, labels_of
 from lbctl.routes.controllers import pods_of, target_ports
 from lbctl.routes.parse import selector
@@ -30,6 +30,19 @@ def blocking(
         if isolating and not admitted and not pod.host_network:
             return [policy.key for policy in isolating]
     return []
+
+
+def limiting_egress(clients: Sequence[PodInfo], policies: Iterable[RawObject]) -> list[str]:
+    """Return the policies that limit where one of the clients may connect to."""
+    limiting: list[str] = []
+    for policy in policies:
+        is_outbound = "Egress" in at(policy.document, "spec.policyTypes", list[str]())
+        allows_all = {} in objects_at(policy.document, "spec.egress")
+        local = [client for client in clients if client.namespace == policy.metadata.namespace and not client.host_network]
+        selected = selector(policy.document, "spec.podSelector")
+        if is_outbound and not allows_all and any(matches(selected, pod.labels) for pod in local):
+            limiting.append(policy.key)
+    return limiting
 
 
 def _admits(rule: Mapping[str, Any], namespace: str, client: PodInfo, facts: Facts) -> bool:

@@ -29,6 +29,11 @@ def unread(name: str, kinds: str, verb: str = "list") -> Hop:
     return Hop(name, State.NOT_TESTED, f"{kinds} could not be read", f"use a kubeconfig that may {verb} {kinds}")
 
 
+def too_new(name: str, text: str) -> Hop:
+    """Return a hop for a status that the controller of a new object may yet write."""
+    return Hop(name, State.NOT_TESTED, f"{text} yet", hint="The object is new, and that can take a minute. Try again then.")
+
+
 def some(things: Iterable[object]) -> str:
     """Return the first few distinct things as text."""
     return join_limited(list(dict.fromkeys(map(str, things))), 5) or "none"

@@ -15,10 +15,12 @@ from lbctl.output.shell import pasteable
 from lbctl.routes import matching
 from lbctl.routes.controllers import Controller, services_at
 from lbctl.routes.model import Ingress, PathMatch, Route, Routing, Rule, Survey
+from lbctl.routes.traefik import Settings
 from lbctl.routes.url import Url, ip_of
 
 RULE: Final = "rule"
 CHOICE: Final = "choice of rule"
+_MATCH_ADVICE: Final = "Correct `match`, as in (Host(`a.example`) || Host(`b.example`)) && PathPrefix(`/api`)."
 _DOUBTS_SHOWN: Final = 3
 _SPLITTING_ANNOTATIONS: Final = ("/canary", "/router.entrypoints", "/router.priority")
 """With these, two Ingresses have the same host and path on purpose."""
@@ -37,6 +39,7 @@ def rules(route: Route, controllers: Sequence[Controller], routing: Routing) -> 
 def choice(survey: Survey) -> Iterator[Hop]:
     """Yield a hop unless it is known which requests the survey's rules take."""
     unknown = [condition for route in survey.routes for rule in route.rules for condition in rule.unknown]
+    unknown += [f"the pattern {rule.path}" for route in survey.routes for rule in route.rules if _is_pattern(route, rule)]
     doubts = [f"lbctl does not evaluate {some(unknown)}", *survey.doubts] if unknown else survey.doubts
     if survey.miss is not None:
         yield Hop(CHOICE, State.NOT_TESTED, f"this rule only comes closest: {survey.miss.value}")
@@ -44,8 +47,20 @@ def choice(survey: Survey) -> Iterator[Hop]:
         yield Hop(CHOICE, State.NOT_TESTED, "; ".join(doubts[:_DOUBTS_SHOWN]))
 
 
+def _is_pattern(route: Route, rule: Rule) -> bool:
+    return matching.may_be_pattern(route, rule) and matching.literal_path(rule) != rule.path
+
+
+def application(route: Route) -> Iterator[Hop]:
+    """Yield the hop that only a request through the controller can test."""
+    if served := [rule for rule in route.rules if rule.backends]:
+        yield Hop("application", State.NOT_TESTED, f"whether it accepts a proxy's request for {some(served)}")
+
+
 def _rule(route: Route, rule: Rule, controllers: Sequence[Controller], routing: Routing) -> Hop:
     products = {controller.product for controller in controllers}
+    if mistake := Settings(controllers[0].pods if controllers else ()).mistake_in(rule):
+        return failed(RULE, "LB206", f"Traefik drops the rule for {rule.host or 'any host'}: it has {mistake}", _MATCH_ADVICE)
     if "header host" in rule.needs and products == {"traefik"}:
         advice = "Remove that match, and name the host in spec.hostnames."
         return doubtful(RULE, "LB203", f"{rule} matches on the header Host, which Traefik's header matches do not see", advice)
@@ -72,13 +87,15 @@ def _rival(ingress: Ingress, rule: Rule, routing: Routing) -> Ingress | None:
     for other in routing.ingresses:
         if other.key == ingress.key or other.wanted_class != ingress.wanted_class or other.addresses != ingress.addresses:
             continue
-        if any(key.endswith(_SPLITTING_ANNOTATIONS) for key in (*ingress.annotations, *other.annotations)):
-            continue
         for candidate in other.rules:
             same_requests = (candidate.host, candidate.path, candidate.match) == (rule.host, rule.path, rule.match)
-            if same_requests and candidate.backends != rule.backends:
+            if same_requests and candidate.backends != rule.backends and not _split_on_purpose(ingress, other):
                 return other
     return None
+
+
+def _split_on_purpose(first: Ingress, second: Ingress) -> bool:
+    return any(key.endswith(_SPLITTING_ANNOTATIONS) for key in (*first.annotations, *second.annotations))
 
 
 def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
@@ -91,7 +108,7 @@ def unmatched(url: Url, survey: Survey, facts: Facts) -> Hop:
         return Hop(RULE, State.NOT_TESTED, f"no known rule matches, but lbctl does not follow {some(others)}")
     paths = []
     for route, rule in matching.rules_for_host(url.host, routing):
-        if matching.is_meant_for(rule, url.host):
+        if matching.is_meant_for(rule, url.host) and str(route) not in survey.elsewhere:
             paths.append(f"{'exactly ' if rule.match is PathMatch.EXACT else ''}{rule.path} in {route}")
     if paths:
         advice = "Add a rule for that path, or use a prefix that covers it."

@@ -94,6 +94,17 @@ def ingress_route(match="Host(`wiki.example.net`)", name="wiki", *, to="shop", s
     return an_object("IngressRoute", name, "default", spec={"routes": routes} | spec)
 
 
+def middleware(name, namespace="default", group="traefik.io", **spec):
+    return an_object("Middleware", name, namespace, apiVersion=f"{group}/v1alpha1", spec=spec)
+
+
+def nginx(*flags, **data):
+    """Return the objects that make the controller an ingress-nginx, whose ConfigMap has this data."""
+    container = {"image": "ingress-nginx", "args": ["--configmap=$(POD_NAMESPACE)/nginx", *flags]}
+    settings = {key.replace("_", "-"): value for key, value in data.items()}
+    return pod("traefik", containers=[container]), an_object("ConfigMap", "nginx", "default", data=settings)
+
+
 def listed(documents, kind, reduce=lambda raw: raw):
     of_kind = [INGRESSES.from_mapping(document) for document in documents if document["kind"] == kind]
     return Listed(tuple(map(reduce, of_kind)), ListOutcome.COMPLETE)
@@ -121,6 +132,7 @@ def site(subject, *changes, resolved=(ADDRESS,)):
     usual = (
         *(a_pool(), an_advertisement(), front(), endpoints("traefik"), announced("n2", "traefik"), traefik()),
         *(backend(), endpoints("shop"), pod("shop"), ingress_class(), ingress(), gateway_class(), gateway(), http_route()),
+        middleware("strip-prefix", stripPrefix={"prefixes": ["/a"]}),
     )
     documents = {(document["kind"], document["metadata"]["name"]): document for document in (*usual, *changes)}.values()
 
@@ -131,10 +143,16 @@ def site(subject, *changes, resolved=(ADDRESS,)):
         survey = of_request(routing, parse_url(subject), resolved, facts)
     else:
         survey = of_routes(routing, next(route for route in routing.routes if route.kind == subject))
-    survey = replace(
+    return with_references(survey, *documents), facts
+
+
+def with_references(survey, *documents):
+    middlewares = listed(documents, "Middleware").items
+    return replace(
         survey,
         policies=listed(documents, "NetworkPolicy"),
         grants=listed(documents, "ReferenceGrant"),
-        middlewares=frozenset({"default/strip-prefix"}),
+        middlewares=frozenset(raw.key for raw in middlewares),
+        middleware_objects=middlewares,
+        config_maps={raw.key: raw.document["data"] for raw in listed(documents, "ConfigMap")},
     )
-    return survey, facts

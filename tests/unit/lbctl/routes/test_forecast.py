@@ -5,12 +5,23 @@ from dataclasses import replace
 import pytest
 
 from lbctl.analysis.outages.forecast import forecast
+from lbctl.commands.outage_table import unchecked
 from lbctl.commands.what_if import render_forecast
 from lbctl.dashboard.view import view
 from lbctl.routes.model import ListOutcome
 from tests.support.lbctl.clusters import an_object
 from tests.support.lbctl.sites import SiteBuilder
-from tests.unit.lbctl.routes.sites import gateway, http_route, ingress_route, parsed_pods, pod, routing_of
+from tests.unit.lbctl.routes.sites import (
+    gateway,
+    gateway_class,
+    http_route,
+    ingress_route,
+    middleware,
+    parsed_pods,
+    pod,
+    routing_of,
+    with_references,
+)
 
 CRD = "--providers.kubernetescrd"
 WIKI = {"backendRefs": [{"name": "wiki", "port": 80}]}
@@ -23,11 +34,13 @@ def cluster(*documents):
     site.load_balancer("inside", selector={"app": "inside"}, on=["n1"])
     site.service("shop")
     site.service("wiki", on=["n2"])
-    main = gateway()
+    main = gateway(port=80)
     main["status"]["addresses"] = [{"value": address}]
     flags = {"outside": CRD, "inside": f"{CRD}.ingressclass=inside"}
     pods = [pod(name, containers=[{"image": "traefik:v3", "args": [flag]}]) for name, flag in flags.items()]
-    return site.facts(), replace(site.applications(), routing=routing_of(main, *documents), traefik_pods=parsed_pods(*pods))
+    return site.facts(), replace(
+        site.applications(), routing=routing_of(main, gateway_class(), *documents), pod_settings=parsed_pods(*pods)
+    )
 
 
 def route_rows(*documents):
@@ -88,3 +101,26 @@ def test_a_kind_that_was_not_listed_is_a_gap_also_in_the_dashboard():
     shown = view(facts, replace(applications, routing=routing))
     assert shown.forecast.gaps == ("the ingressroutes of all namespaces could not be listed",)
     assert not shown.complete["outages"]
+
+
+@pytest.mark.parametrize(
+    ("middlewares", "outage", "because"),
+    [
+        ([middleware("login", forwardAuth={"address": "http://wiki.default.svc/"})], "minutes", "wiki has one Pod"),
+        ([middleware("login", forwardAuth={"address": "http://shop.default.svc/"})], "up to 1.5 s", ""),
+        (
+            [middleware("login", forwardAuth={"address": "https://id.example.net/"})],
+            "up to 1.5 s",
+            "login service at id.example.net",
+        ),
+        (None, "up to 1.5 s", "the middleware default/login: lbctl cannot read"),
+    ],
+)
+def test_a_route_includes_its_login_service(middlewares, outage, because):
+    facts, applications = cluster(ingress_route(rule={"middlewares": [{"name": "login"}]}))
+    if middlewares is not None:
+        applications = replace(applications, survey=with_references(applications.survey, *middlewares))
+    predicted = forecast(facts, applications)
+    (row,) = [row for row in predicted.rows if row.subject.kind == "IngressRoute"]
+    assert str(row.loss.outage) == outage
+    assert because in " ".join((row.because, *unchecked(predicted)))

@@ -67,7 +67,11 @@ HEALTHY = {
     "another load balancer": ["Ingress", front(loadBalancerClass="other")],
     "dead Service on the same IP": ["Ingress", a_service("dns", ports=[{"port": 53}])],
     "watched namespace": ["Ingress", traefik(f"{PROVIDER}.namespaces=a,$(POD_NAMESPACE)")],
-    "middleware": ["Ingress", ingress(annotations={f"{ROUTER}.middlewares": "default-strip-prefix@kubernetescrd, auth@file"})],
+    "middleware": [
+        "Ingress",
+        ingress(annotations={f"{ROUTER}.middlewares": "default-strip-prefix@kubernetescrd, auth@file"}),
+        WITH_CRD,
+    ],
     "redirect with a dummy backend": ["Ingress", NGINX, ingress(to="none", annotations=NGINX_REDIRECT)],
     "canary": ["Ingress", ingress("new", to="next", annotations={"nginx.ingress.kubernetes.io/canary": "true"})],
     "admitting policy": ["Ingress", policy(FROM_TRAEFIK | {"ports": [{"port": 8080}]})],

@@ -4,7 +4,6 @@ import asyncio
 import json
 import ssl
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -19,8 +18,20 @@ from lbctl.client_probe.request_verdict import judge
 from lbctl.client_probe.verdict import Verdict
 from lbctl.routes.url import Url
 from tests.support.lbctl.clusters import ADDRESS
-from tests.unit.lbctl.routes.sites import HOST, NODE_IP, front, ingress, ingress_route, matching_header, policy, site, traefik
+from tests.unit.lbctl.routes.sites import (
+    HOST,
+    NODE_IP,
+    front,
+    ingress,
+    matching_header,
+    middleware,
+    nginx,
+    policy,
+    site,
+    traefik,
+)
 
+CRD = "--providers.kubernetescrd"
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 
 
@@ -49,7 +60,7 @@ async def serving(answer, context=None):
         ("http", b"HTTP/1.1 308 \r\nLocation: /\r\n\r\n", 1, "redirects to itself"),
         ("http", b"HTTP/1.1 503 \r\n\r\n", 1, "503 Service Unavailable"),
         ("http", b"SSH-2.0\r\n", 1, "not HTTP"),
-        ("http", b"", 1, "PROXY protocol"),
+        ("http", b"", 1, "closes the connection"),
         ("https", OK, 1, "plain HTTP port"),
     ],
 )
@@ -60,7 +71,8 @@ async def test_a_url_gets_one_request_without_a_cluster(scheme, answer, status, 
     output = capsys.readouterr().out
     assert said in output
     assert json.loads(output)["warnings"] == []
-    assert len(requests) == 1
+    assert len([request for request in requests if not request.startswith(b"PROXY")]) == 1
+    assert len(requests) == 1 or '"status": null' in output
 
 
 async def test_a_silent_server_times_out():
@@ -169,26 +181,19 @@ def test_an_answer_does_not_prove_that_the_controller_sent_it():
     assert [finding.text for finding in verdict.findings] == ["the controller's IP accepts connections, but the request fails"]
 
 
-@pytest.mark.parametrize(
-    ("middleware", "traffic_policy", "status", "is_named"),
-    [
-        ("office", "Cluster", 403, True),
-        ("office", "Local", 403, False),
-        ("office", "Cluster", 200, False),
-        ("", "Cluster", 403, False),
-    ],
-)
-def test_an_allow_list_behind_cluster_is_named_after_a_403(middleware, traffic_policy, status, is_named):
-    annotations = {"traefik.ingress.kubernetes.io/router.middlewares": middleware and f"default-{middleware}@kubernetescrd"}
-    survey, facts = site(f"http://{HOST}", ingress(annotations=annotations), front(externalTrafficPolicy=traffic_policy))
-    survey = replace(survey, middlewares=frozenset({"default/office"}), allow_lists=frozenset({"default/office"}))
+@pytest.mark.parametrize(("traffic_policy", "is_named"), [("Cluster", True), ("Local", False)])
+@pytest.mark.parametrize("status", [200, 403])
+def test_an_allow_list_behind_cluster_is_named_whatever_the_answer(traffic_policy, status, is_named):
+    annotations = {"traefik.ingress.kubernetes.io/router.middlewares": "default-office@kubernetescrd"}
+    office = middleware("office", ipAllowList={"sourceRange": ["192.0.2.0/24"]})
+    objects = (ingress(annotations=annotations), office, traefik(CRD), front(externalTrafficPolicy=traffic_policy))
+    survey, facts = site(f"http://{HOST}", *objects)
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=False)
     assert any(warning.code == "LB078" for warning in verdict.warnings) == is_named
 
 
-def test_an_ingress_routes_allow_list_is_named_too():
-    route = ingress_route(rule={"middlewares": [{"name": "office"}]})
-    survey, facts = site("http://wiki.example.net", route, traefik("--providers.kubernetescrd"))
-    survey = replace(survey, middlewares=frozenset({"default/office"}), allow_lists=frozenset({"default/office"}))
-    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=403), survey, follow(survey, facts), made_up=False)
-    assert "LB078" in [warning.code for warning in verdict.warnings]
+@pytest.mark.parametrize(("status", "codes"), [(400, ["LB218"]), (200, [])])
+def test_an_answer_decides_whether_the_proxy_protocol_is_a_fault(status, codes):
+    survey, facts = site(f"http://{HOST}", *nginx(use_proxy_protocol="true"))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=False)
+    assert [finding.code for finding in (*verdict.findings, *verdict.warnings)] == codes

@@ -5,7 +5,7 @@ import pytest
 from lbctl.analysis.requests.path import follow
 from lbctl.routes.model import Miss
 from lbctl.routes.traefik_rules import alternatives
-from tests.support.lbctl.clusters import a_service, an_object, endpoints
+from tests.support.lbctl.clusters import ADDRESS, a_service, an_object, endpoints
 from tests.unit.lbctl.routes.sites import (
     ACCEPTED,
     HOST,
@@ -89,7 +89,7 @@ UNCERTAIN = {
         WITH_CRD,
     ),
     "does not evaluate a negation": ("http://a.b/", ingress_route("Host(`a.b`) && !Path(`/c`)"), WITH_CRD),
-    "does not evaluate its match": ("http://a.b/", ingress_route("Host('a.b'"), WITH_CRD),
+    "does not evaluate its match": ("http://a.b/", ingress_route("Host(`a.b`) // the shop"), WITH_CRD),
     "query parameter id": ("http://a.b/?id=1", ingress_route("Host(`a.b`) && Query(`id`, `2`)"), WITH_CRD),
     "may not be served": (f"http://{APP}/", NARROW, ON_WEB, OTHER),
     "names this host, so": (f"{URL}/b", ingress(path="/a"), ingress("all", host=""), OTHER),
@@ -157,16 +157,44 @@ def test_a_redirect_on_the_http_listener_is_neither_a_fault_nor_blamed(hosts):
     [
         ('Host(`A.b`) || Host(`c.d`) && Path("/e")', ["a.b/", "c.d/e"]),
         ("(Host(`a.b`) ||\n Host(`c.d`)) && PathPrefix(`/x && !y`)", ["a.b/x && !y", "c.d/x && !y"]),
-        ("Host(`a.b`, `c.d`)", ["a.b/?", "c.d/?"]),
+        ("Host(`a.b`, `c.d`)", ["a.b/", "c.d/"]),
+        ("Host('a.b')", ["a.b/!"]),
+        ("Host(a)", ["a/!"]),
+        ("(" * 2000, ["*/!"]),
+        ("Host(`\0`)", ["\0/?"]),
         ("HostRegexp(`{name:.+}.a.b`) && Path(`/x/{id}`)", ["*.a.b/x/?"]),
         ("PathPrefix(`/a`) && Path(`/a/b`)", ["*/a?"]),
         *(
             (text, ["*/?"])
-            for text in ("", "Host()", "Host(a)", "1 + 1", "(" * 2000, "!" * 4000 + "Host(`a`)", "Host(`\0`", "a) (b")
+            for text in (
+                "",
+                "Host()",
+                "1 + 1",
+                "!" * 4000 + "Host(`a`)",
+                'Host("\\d")',
+                "Host(`a`) if Path(`/b`) else Path(`/c`)",
+            )
         ),
         (" && ".join(["(Path(`/a`) || Path(`/b`))"] * 30), ["*/?"]),
     ],
     ids=lambda value: ascii(value)[:40],
 )
 def test_a_match_is_split_into_its_alternatives(match, expected):
-    assert [f"{rule}{'?' if rule.unknown else ''}" for rule in alternatives(match)] == expected
+    assert [f"{rule}{'?' if rule.unknown else ''}{'!' if rule.mistake else ''}" for rule in alternatives(match)] == expected
+
+
+VPN = an_object("IngressClass", "vpn", "", spec={"controller": "example.net/vpn"})
+
+
+@pytest.mark.parametrize("url", [f"{URL}/cart", "http://shpo.example.com/api"])
+@pytest.mark.parametrize("resolved", [(ADDRESS,), ("203.0.113.1",), ()])
+@pytest.mark.parametrize("published", [[{"hostname": "private.vpn.example.net"}], []])
+def test_the_default_backend_of_another_controller_takes_no_url(url, resolved, published):
+    spec = {"ingressClassName": "vpn", "defaultBackend": {"service": {"name": "shop", "port": {"number": 80}}}}
+    private = an_object("Ingress", "private", "default", spec=spec, status={"loadBalancer": {"ingress": published}})
+    alone = follow(*site(url, ingress(path="/api"), resolved=resolved))
+    beside = follow(*site(url, ingress(path="/api"), VPN, private, resolved=resolved))
+    assert [finding.code for finding in beside.findings] == ["LB203"]
+    assert beside == alone
+    if published:
+        assert site("http://private.vpn.example.net/", VPN, private, resolved=())[0].routes[0].name == "private"
