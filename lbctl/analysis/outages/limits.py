@@ -58,6 +58,8 @@ MARKED: Final = up_to(5)
 """Fast failover sets a Pod to not ready, and that reaches its clients."""
 NODE_NOT_READY: Final = up_to(56)
 NODE_NOT_READY_WITH_NEW_LEADER: Final = up_to(74)
+API_RETURN: Final = up_to(150)
+"""From the boot of the only API server's node until kube-proxy and the ingress controllers know its Pods' new IPs."""
 METALLB_SUSPICION_S: Final = 4
 """For how long MetalLB's memberlist suspects a node, among up to ten. It grows with the logarithm of their number."""
 METALLB_PROBES_S: Final = 6

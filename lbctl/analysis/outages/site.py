@@ -10,7 +10,7 @@ from config.model import IPAddress, NodeName, ServiceKey
 from config.values import parse_address
 from lbctl.analysis.outages.features import features_of
 from lbctl.analysis.outages.last_pods import LastPods
-from lbctl.analysis.outages.limits import Weakness
+from lbctl.analysis.outages.limits import API_RETURN, Weakness
 from lbctl.analysis.outages.outbidding import Outbidding
 from lbctl.analysis.outages.switch import metallb_features
 from lbctl.analysis.planners.bgp_routes import with_bgp
@@ -56,7 +56,8 @@ class Site:
     def api_loss(self, node: NodeName) -> Weakness | None:
         """Return the weakness if no API server works without a node. etcd is taken to run beside the servers."""
         if node in self.api_servers and len(self.api_servers) < _ETCD_MEMBERS_MIN:
-            return Weakness(f"the control plane fails with {node}", "Run the control plane on three nodes.")
+            because = f"the control plane fails with {node}, for {API_RETURN} beyond its boot"
+            return Weakness(because, "Run the control plane on three nodes.")
         return None
 
     def pods_on(self, node: NodeName, key: ServiceKey) -> dict[str, Pod | None]:
