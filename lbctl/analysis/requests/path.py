@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
@@ -233,26 +233,23 @@ class _Walk:
             if self._has_all_rules(route) and not any(section.fails for section in behind):
                 hops += gateways.references(route)
         hops += rules.rules(route, controllers, survey.routing)
-        login_services: list[Backend] = []
+        asked: dict[Backend, Section] = {}
         opaque = []
         for controller in controllers:
             chain = Chain(route, controller, survey)
             opaque += [f"the middleware {reference}" for reference in chain.opaque]
             if controller_settings.has_unread_config(controller, survey):
                 opaque.append(f"ConfigMap {controller.config_map}")
-            login_services += logins.of_route(route, controller, chain, survey, self._facts)
-            on_the_way = [*controller_settings.hops(route, controller, survey), *chain.hops]
-            on_the_way += allow_lists.hops(route, controller, chain, survey, self._facts)
+            on_the_way = [*chain.hops, *allow_lists.hops(route, controller, chain, survey, self._facts)]
+            on_the_way = [*controller_settings.hops(route, controller, survey), *_if_obeyed(on_the_way, controller)]
             hops += [hop for hop in on_the_way if hop not in hops]
+            for login in logins.of_route(route, controller, chain, survey, self._facts):
+                to_login = _if_obeyed(logins.hops(login, self._facts), controller)
+                asked[login] = Section(Stage.BACKEND, f"the login service {login}", tuple(to_login))
         if not any(hop.state is State.FAIL for hop in hops):
             hops += rules.choice(survey)
             hops += rules.application(route)
-        distinct_logins = tuple(dict.fromkeys(login_services))
-        asked = [
-            Section(Stage.BACKEND, f"the login service {login}", tuple(logins.hops(login, self._facts)))
-            for login in distinct_logins
-        ]
-        return FollowedRoute(route, (self._section(route, hops), *asked, *behind), distinct_logins, tuple(opaque))
+        return FollowedRoute(route, (self._section(route, hops), *asked.values(), *behind), tuple(asked), tuple(opaque))
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:
         """A route's conditions do not say which of its rules they are about."""
@@ -265,6 +262,15 @@ class _Walk:
         warnings = [event for event in events[-1:] if event.type == "Warning"]
         remarks = tuple(Step("last Event", f"{event.reason} at {event.at}: {event.note}", "Event") for event in warnings)
         return Section(Stage.ROUTING, str(subject), tuple(hops), remarks)
+
+
+def _if_obeyed(hops: Iterable[Hop], controller: Controller) -> Iterator[Hop]:
+    """Yield the hops for a route's annotations. With another controller, those may be left from an earlier one."""
+    for hop in hops:
+        if hop.findings and controller.product not in {"traefik", "nginx"}:
+            yield Hop(hop.name, State.NOT_TESTED, f"{hop.findings[0].text}, if this controller follows that annotation")
+        else:
+            yield hop
 
 
 def _is_exposed_otherwise(service: Service, explanation: Explanation) -> bool:

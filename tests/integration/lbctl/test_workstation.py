@@ -188,7 +188,7 @@ async def test_the_hops_that_a_tenant_may_not_read_are_not_tested(cluster: Clust
     status, output = await shop("explain ingress/shop --as tenant -o json")
     states = {hop["hop"]: hop["state"] for hop in json.loads(output)["hops"]}
     assert states == dict.fromkeys(("class", "rule", "Service"), "OK") | dict.fromkeys(
-        ("address", "TLS", "endpoints"), "not tested"
+        ("address", "TLS", "endpoints", "settings", "application", "policy"), "not tested"
     )
     assert status == 2
     assert (await shop("explain http://192.168.20.21/ --as tenant"))[0] == 2

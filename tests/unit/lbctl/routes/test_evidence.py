@@ -114,6 +114,10 @@ NAMED = {
         ingress(address="127.0.0.1"),
     ],
 }
+OTHER_CONTROLLER = (
+    pod("traefik", containers=[{"image": "envoy"}]),
+    an_object("IngressClass", "traefik", "", spec={"controller": "example.org/envoy"}),
+)
 EGRESS = {"podSelector": {"matchLabels": {"app": "traefik"}}, "policyTypes": ["Egress"], "egress": [{"ports": [{"port": 53}]}]}
 NOT_CHECKED = {
     "the annotation auth-secret": ["Ingress", *nginx(), annotated(auth_type="basic", auth_secret="gone")],
@@ -122,6 +126,12 @@ NOT_CHECKED = {
     "http-snippet in its ConfigMap": ["Ingress", *nginx(http_snippet="deny all;")],
     "ConfigMap default/nginx could not be read": ["Ingress", nginx()[0]],
     "the settings of this controller": ["Ingress", traefik("--configFile=/traefik.yaml")],
+    "no middleware a@kubernetescrd, if this controller": [
+        "Ingress",
+        *OTHER_CONTROLLER,
+        ingress(annotations={"traefik.ingress.kubernetes.io/router.middlewares": "a@kubernetescrd"}),
+    ],
+    "login does not exist, if this controller": ["Ingress", *OTHER_CONTROLLER, annotated(auth_url=LOGIN)],
     "services.scheme": ["IngressRoute", ingress_route(services=[{"name": "shop", "port": 80, "scheme": "https"}]), V3],
     "tls.options": ["IngressRoute", ingress_route(tls={"options": {"name": "modern"}}), V3],
     "still reads traefik.containo.us": ["IngressRoute", ingress_route() | OLD_GROUP, version("latest")],
