@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import EndpointSlice
 from speaker.avoidance.endpoint_slices import ServiceEndpoint, is_ip, service_endpoints
+from speaker.avoidance.lost_endpoints import is_former
 
 
 class EndpointIndex:
@@ -28,6 +29,9 @@ class EndpointIndex:
                 self._by_pod[endpoint.pod].append(endpoint)
                 self._by_ip[endpoint.address].append(endpoint)
                 self._services_on[endpoint.node].add(key)
+        for ip, endpoints in self._by_ip.items():  # An IP that a Pod has now no longer means the one that had it.
+            current = [endpoint for endpoint in endpoints if not is_former(endpoint.node or "")]
+            self._by_ip[ip] = current or endpoints
 
     def services_on(self, node: NodeName) -> set[ServiceKey]:
         """Return the Services that have an endpoint on a node."""

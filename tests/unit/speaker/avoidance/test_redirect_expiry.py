@@ -207,3 +207,14 @@ def test_a_boot_that_no_speaker_reports_shows_in_the_slices_after_an_api_outage(
     assert site.redirected(148) == {CLUSTER_IP, POD_IP}
     assert site.redirected(149) == set()
     assert site.avoider.caches.is_empty
+
+
+def test_a_pod_with_another_pods_old_ip_is_redirected_to_its_own_workload(site):
+    site.rejoin(after_boot=True)
+    site.serve("other", "other-1 other-3", addresses={"other-3": POD_IP.address})
+    site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
+    assert POD_IP not in site.redirected(30)
+    site.rejoin(after_boot=False)
+    site.peers = a_table(members="2", silent="3")
+    site.redirected(40)
+    assert site.backends(POD_IP) == {ip("other-1")}
