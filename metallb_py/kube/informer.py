@@ -234,6 +234,7 @@ class Reflector(Generic[T]):
         if self._server_is_down:
             self._server_is_down = False
             self._server_returned_at = asyncio.get_running_loop().time()
+            self.freshness.last_seen_at = self._server_returned_at  # The outage does not count against the next watch.
 
     def _postpone_overdue(self, until: float) -> None:
         """Give a short watch until then, because the server has shown that it works. One that is overdue must end first."""
