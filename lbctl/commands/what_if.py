@@ -84,7 +84,7 @@ def _verdict(predicted: Forecast, limit_s: float) -> tuple[int, str]:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
-    add_common_flags(parser, "what-if --fail-above 5s")
+    add_common_flags(parser, "what-if --fail-above 5s", "show only this namespace (default: all)")
     parser.usage = "lbctl what-if [node/NAME] [flags]\n       lbctl what-if node NODE down|drained|maintenance [flags]"
     what = parser.add_argument("what", metavar="node/NAME", help="the node that loses power (default: the worst for each row)")
     vars(what)["completer"] = lambda **_: ["node"]
