@@ -10,6 +10,7 @@ import os
 import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from ipaddress import ip_network
 
 import pytest
 
@@ -111,10 +112,11 @@ class RoutedSite(Site):
         for prefix, gateway in zip(prefixes(number), (machine.ip, machine.ip6), strict=True):
             self.ip(CLIENT, f"route replace {prefix} via {gateway}")
 
-        services = [("local", "Local", f"198.18.{number}.1", "TCP"), ("cluster", "Cluster", f"198.18.{number}.2", "TCP")]
+        first = ip_network(prefixes(number)[0]).network_address
+        services = [("local", "Local", str(first + 1), "TCP"), ("cluster", "Cluster", str(first + 2), "TCP")]
         if setup.more:
-            services.append(("local-ipv6", "Local", f"2001:db8:200:{number}::1", "TCP"))
-            services.append(("local-udp", "Local", f"198.18.{number}.3", "UDP"))
+            services.append(("local-ipv6", "Local", f"2001:db8:20{number}::1", "TCP"))
+            services.append(("local-udp", "Local", str(first + 3), "UDP"))
         for suffix, policy, ip, protocol in services:
             target = Target(f"{setup}-{suffix}", (ip,), 80, (Protocol[protocol],))
             spec = {"externalTrafficPolicy": policy, "ipFamilies": ["IPv6" if ":" in ip else "IPv4"]}
@@ -203,7 +205,7 @@ def asn_of(setup):
 
 
 def prefixes(number):
-    return [f"198.18.{number}.0/24", f"2001:db8:200:{number}::/120"]
+    return [f"203.0.113.{128 * number}/25", f"2001:db8:20{number}::/120"]
 
 
 @contextmanager
