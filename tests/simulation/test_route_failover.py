@@ -86,13 +86,12 @@ def simulate(script, install="recommended", ip=LOCAL, nodes=3, *, annotated=True
     async def on_stage(stage):
         site = Site(stage)
         if annotated:
-            site.annotate("true")
             await site.until_all_have_one_med()
             await asyncio.sleep(5)
         stage.outcome.breaks.clear()
         await script(site)
 
-    layout = Layout(nodes=nodes, ips=(ip,), default_hold_time=True, **INSTALLS[install])
+    layout = Layout(nodes=nodes, ips=(ip,), default_hold_time=True, route_failover=annotated, **INSTALLS[install])
     outcome = run_script(layout, on_stage, seed=seed)
     assert [str(finding) for finding in outcome.findings.values()] == []
     return outcome

@@ -130,6 +130,7 @@ class Cell:
     mark_withheld: bool = False
     """Whether fast failover lacks a majority, or spares the Pod because no other node can serve one of its `Local` IPs."""
     strict_network: bool = False
+    route_failover: bool = False
     reuses_ips: bool = False
     """Whether the node's Pods get each other's old IPs after the event."""
 
@@ -222,8 +223,20 @@ def _lacks_stand_in(cell: Cell) -> bool:
     return cell.strict_network and cell.only_node and (cell.shares_ip or (cell.layer2 and cell.new_client))
 
 
+def _waits_for_hold_time(cell: Cell) -> bool:
+    return cell.bgp and not cell.bfd and not cell.route_failover
+
+
 def _waits_for_default_hold_time(cell: Cell) -> bool:
-    return cell.bgp and not cell.bfd and cell.default_hold_time
+    return _waits_for_hold_time(cell) and cell.default_hold_time
+
+
+def _outbids(cell: Cell) -> bool:
+    return cell.bgp and not cell.bfd and cell.route_failover
+
+
+def _outbids_by_default(cell: Cell) -> bool:
+    return _outbids(cell) and cell.default_hold_time
 
 
 def _loses_one_api_server(cell: Cell) -> bool:
@@ -264,6 +277,8 @@ def _leaves_by_arp(cell: Cell) -> bool:
 _RESTARTS: Final = (Disruption.SPEAKER_REPLACED, Disruption.SPEAKER_CRASH)
 _NODE_LOST: Final = (Disruption.POWER_CUT, Disruption.STARVED_POWER_CUT, Disruption.DEAD_LINK, Disruption.ONE_WAY_LINK)
 _SESSION_LOST: Final = (*_NODE_LOST, Disruption.DEAD_SECOND_LINK)
+_ROUTER_LOST: Final = (Disruption.DEAD_SECOND_LINK,)
+"""The other speakers still reach the node, so they do not outbid it."""
 _PODS_LOST: Final = (*_NODE_LOST, Disruption.POWEROFF)
 _LOSSES: Final = (Disruption.LOSSY_LINK, Disruption.MODERATE_LOSS)
 _BFD_S: Final = BFD_INTERVAL_MS * BFD_MULTIPLIER / 1000 + 1
@@ -298,8 +313,10 @@ LIMITS: Final = (
     Limit("Dead node, strict network", _NODE_LOST, 4, 4, lambda cell: cell.strict_network),
     Limit("Dead node, starved", [Disruption.STARVED_POWER_CUT], 5, 5),
     Limit("Dead node, BFD", _SESSION_LOST, _BFD_S, _BFD_S, lambda cell: cell.bfd),
-    Limit("Dead node, no BFD", _SESSION_LOST, _HOLD_S, _HOLD_S, lambda cell: cell.bgp and not cell.bfd),
+    Limit("Dead node, no BFD", _SESSION_LOST, _HOLD_S, _HOLD_S, _waits_for_hold_time),
     Limit("Dead node, default hold time", _SESSION_LOST, _DEFAULT_HOLD_S, _DEFAULT_HOLD_S, _waits_for_default_hold_time),
+    Limit("Dead router link", _ROUTER_LOST, _HOLD_S, _HOLD_S, _outbids),
+    Limit("Dead router link, default hold time", _ROUTER_LOST, _DEFAULT_HOLD_S, _DEFAULT_HOLD_S, _outbids_by_default),
     Limit("Dead node, Cluster", _NODE_LOST, 56, 1.5, lambda cell: cell.cluster),
     Limit("Dead node, cluster IP", _NODE_LOST, 56, 1.5, lambda cell: cell.traffic is Traffic.CLUSTER_IP),
     Limit("Dead node, stateful", _PODS_LOST, 56, 56, lambda cell: cell.keeps_lost_pod),

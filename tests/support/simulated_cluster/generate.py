@@ -26,6 +26,8 @@ REUSED_IPS: Final = 0.2
 """How often a node's Pods get each other's old IPs after a boot."""
 STRICT_NETWORK: Final = 0.2
 """How often a site has the setting for a strict network, with either install."""
+ROUTE_FAILOVER: Final = 0.5
+"""How often a site with BGP has route failover."""
 SHARED_UPLINK: Final = 0.35
 """How often a bad link is one that two nodes share."""
 MODERATE: Final = 0.25
@@ -65,6 +67,9 @@ def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
         layout = _with_ingress(layout, events, ingress_chance)
     if random.Random(f"strict {seed}").random() < STRICT_NETWORK:
         layout = replace(layout, strict_network=True)
+    has_bgp = any(ip.mode in BGP_MODES for ip in layout.ips)
+    if has_bgp and random.Random(f"route failover {seed}").random() < ROUTE_FAILOVER:
+        layout = replace(layout, route_failover=True)
     return Story(sequential=sequential, seed=seed, layout=layout, events=events)
 
 

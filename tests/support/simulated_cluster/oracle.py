@@ -129,7 +129,7 @@ def _may_break(broken: Break, step: Step) -> bool:
         case story.TogglePolicy():
             return broken.protocol == "udp" and broken.node != broken.pod_node
         case story.ToggleDirect(host=host):
-            return cell.bgp and broken.service.endswith(f"-{host}")
+            return cell.bgp and not cell.route_failover and broken.service.endswith(f"-{host}")
         case story.Idle():
             return step.length_s >= IDLE_MAX_S
     return False

@@ -63,12 +63,15 @@ class StepLog:
         on_network = [node for node in cluster.control_plane.nodes if service.pool.network in node.networks]
         with_pod = {pod.node.name for pod in cluster.control_plane.pods_of(service.workload)}
         has_gateway = cluster.layout.gateway and service.pool.network is FIRST
+        route_failover = cluster.layout.route_failover and service.pool.router is not None
+        wants_shares = service.ip.direct or route_failover
         return Cell(
             mode=MODES[service.ip.mode],
             policy=service.ip.policy,
             recommended=cluster.layout.recommended,
             strict_network=cluster.layout.strict_network,
-            direct=service.ip.direct and cluster.layout.recommended and not cluster.layout.strict_network,
+            route_failover=route_failover,
+            direct=wants_shares and cluster.layout.recommended and not cluster.layout.strict_network,
             dns=service.workload == "dns",
             shares_ip=len(service.ip.workloads) > 1,
             only_node=len(common) == 1 and common.issubset(concerned),
