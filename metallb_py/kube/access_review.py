@@ -28,7 +28,7 @@ DENIED_TTL_S: Final = 10.0
 OUTAGE_GRACE_S: Final = 3600.0
 """How long an expired approval to read the metrics stands in for a review that fails."""
 RENEWAL_TIMEOUT_S: Final = 2.0
-"""How long such a review may take. A dead host refuses no connection, and Prometheus gives up a scrape after 10 s."""
+"""How long a scrape waits for such a review. A dead host refuses no connection, and Prometheus gives up a scrape after 10 s."""
 CACHE_SIZE: Final = 256
 MAX_CONCURRENT: Final = 8
 """Limits concurrent reviews, since anyone can send made-up tokens."""
@@ -58,6 +58,10 @@ class _AccessReview(msgspec.Struct, frozen=True, kw_only=True):
     status: _AccessStatus = _AccessStatus()
 
 
+_Key = tuple[bytes, str, str]
+"""The hash of a token, a path and a verb."""
+
+
 class _CacheEntry(msgspec.Struct, frozen=True):
     status: HTTPStatus
     until: float
@@ -69,7 +73,8 @@ class AccessReviewer:
     def __init__(self, client: KubeClient, *, clock: Callable[[], float]) -> None:
         self._client = client
         self._clock = clock
-        self._cache: OrderedDict[tuple[bytes, str, str], _CacheEntry] = OrderedDict()
+        self._cache: OrderedDict[_Key, _CacheEntry] = OrderedDict()
+        self._renewals: dict[_Key, asyncio.Task[HTTPStatus]] = {}
         self._semaphore = asyncio.Semaphore(MAX_CONCURRENT)
 
     async def authorize(self, token: str, path: str, verb: str = "get") -> HTTPStatus:
@@ -80,12 +85,25 @@ class AccessReviewer:
         if cached is not None and now < cached.until:
             return cached.status
         was_allowed = cached is not None and cached.status is HTTPStatus.OK and now < cached.until + OUTAGE_GRACE_S
-        has_grace = was_allowed and path == "/metrics"
+        if not was_allowed or path != "/metrics":
+            return await self._review_and_cache(key, token, now)
+        # A slow review goes on after this scrape, so that it can refuse the next.
+        renewal = self._renewals.get(key)
+        if renewal is None:
+            renewal = asyncio.create_task(self._review_and_cache(key, token, now))
+            renewal.add_done_callback(lambda _: self._renewals.pop(key))
+            self._renewals[key] = renewal
+        await asyncio.wait([renewal], timeout=RENEWAL_TIMEOUT_S)
+        has_verdict = renewal.done() and renewal.result() is not HTTPStatus.SERVICE_UNAVAILABLE
+        return renewal.result() if has_verdict else HTTPStatus.OK
+
+    async def _review_and_cache(self, key: _Key, token: str, now: float) -> HTTPStatus:
+        _, path, verb = key
         try:
-            async with asyncio.timeout(RENEWAL_TIMEOUT_S if has_grace else None), self._semaphore:
+            async with self._semaphore:
                 status = await self._review(token, path, verb)
-        except (KubeError, msgspec.DecodeError, TimeoutError):
-            return HTTPStatus.OK if has_grace else HTTPStatus.SERVICE_UNAVAILABLE
+        except (KubeError, msgspec.DecodeError):
+            return HTTPStatus.SERVICE_UNAVAILABLE
         ttl_s = ALLOWED_TTL_S if status is HTTPStatus.OK else DENIED_TTL_S
         self._cache[key] = _CacheEntry(status, now + ttl_s)
         self._cache.move_to_end(key)

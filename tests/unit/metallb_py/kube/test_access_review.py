@@ -132,6 +132,19 @@ async def test_a_scrape_does_not_wait_for_a_silent_api_server() -> None:
         cluster.awake.set()
 
 
+async def test_a_review_that_outlasts_a_scrape_refuses_the_next() -> None:
+    async with reviewing() as (cluster, reviewer):
+        await reviewer.authorize("good", "/metrics")
+        cluster.readable = set()
+        cluster.awake.clear()
+        cluster.now = ALLOWED_TTL_S
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.OK
+        cluster.awake.set()
+        await until(lambda: len(cluster.asked) == 4)
+        assert await reviewer.authorize("good", "/metrics") is HTTPStatus.FORBIDDEN
+        assert len(cluster.asked) == 4
+
+
 async def test_tokens_are_not_kept_and_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access_review, "CACHE_SIZE", 3)
     async with reviewing() as (_, reviewer):
