@@ -126,7 +126,7 @@ class Reflector(Generic[T]):
         self._overdue_at = inf
         """When a short watch should have ended, if none has since."""
         self._server_is_down = False
-        """Whether the server has been unavailable, and has served no request since."""
+        """Whether the server has been unreachable, and has served no request since."""
         self._server_returned_at = -inf
         self._watching: asyncio.Timeout | None = None
         self._last_logged: tuple[Outcome, float] | None = None
@@ -172,9 +172,9 @@ class Reflector(Generic[T]):
                 if self._store.replace((), self._safe_fingerprint):
                     self._dirty.set()
             self._listing_since = None
-            if outcome in {Outcome.NO_CONNECTION, Outcome.BUSY}:
+            if outcome is Outcome.NO_CONNECTION:
                 self._server_is_down = True
-            if outcome is not Outcome.BROKEN:  # A watch that has hung ends like that.
+            if outcome not in {Outcome.BROKEN, Outcome.BUSY}:  # After a hang or a refusal, other clients may know more.
                 self._overdue_at = inf
             if self._list_next and outcome is Outcome.ENDED:
                 step = Step.LIST
@@ -227,7 +227,7 @@ class Reflector(Generic[T]):
         return not self._server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
 
     def server_was_down_at(self, now: float) -> float:
-        """Return the last time at which the API server was unavailable: `now` if it is, and minus infinity if it never was."""
+        """Return the last time at which the API server was unreachable: `now` if it is, and minus infinity if it never was."""
         return now if self._server_is_down else self._server_returned_at
 
     def _server_has_answered(self) -> None:

@@ -116,7 +116,7 @@ class Avoider:
         """
         backoff_ends_at = api_was_down_at + API_BACKOFF_S
         self._conditions.observe(world, peers, self.in_use, now, backoff_ends_at)
-        absences = self._conditions.absences(api_server=now < backoff_ends_at)
+        absences = self._conditions.absences
         self.changed(self.caches.observe(self._changed_services, absences, self._expired()))
         former = self.caches.former_nodes
 
@@ -178,7 +178,7 @@ class Avoider:
     ) -> None:
         """Give each planner its column of the table above, and replace `redirects` if a result has changed."""
         stopping = nodes.shutting_down | nodes.maybe_shutting_down
-        external_ips.avoid(nodes.failed, doubtful=(nodes.former, stopping, nodes.unreliable), booted=nodes.booted)
+        external_ips.avoid(nodes.failed, doubtful=(stopping, nodes.former, nodes.unreliable), booted=nodes.booted)
         new_external = external_ips.work()  # None if nothing has changed, or if Services are still `pending`.
 
         # The Services that need not avoid a node any more, because kube-proxy has had time to drop their endpoints there.

@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
+from ipaddress import ip_network
 from typing import Final
 
-from config.model import IPAddress
+from config.model import IPAddress, NodeName
 from metallb_py.kernel.host import Conntrack
 from speaker.avoidance.kernel import AvoidanceKernel
 from speaker.avoidance.redirects import PodRedirects
@@ -21,6 +22,7 @@ from speaker.avoidance.stale_pod_flows import PodFlows, StalePodFlows
 from speaker.decide.peer_table import PeerTable
 from speaker.inputs.observe import Observer
 from speaker.rule_loading.job import Job
+from speaker.rule_loading.pod_networks import NetworkSet
 
 POLL_S: Final = 1.0
 GRACE_S: Final = 2.0
@@ -70,10 +72,17 @@ class FlowCleaner:
         if not self._has_inherited:
             translations = await self._conntrack.translations()
             with self._observer.failures.isolate("traffic steering", "looking for earlier redirects"):
-                self._flows.inherit(translations, self._observer.world)
+                self._flows.inherit(translations, self._observer.world, self._pod_cidrs())
             self._has_inherited = True
         await self._delete_due()
         return None if self._flows.is_empty else self._now() + POLL_S
+
+    def _pod_cidrs(self) -> dict[NodeName, NetworkSet]:
+        by_node = {}
+        for node in self._observer.stores.nodes.snapshot().values():
+            networks = [ip_network(cidr, strict=False) for cidr in node.spec.pod_cidrs or ()]
+            by_node[NodeName(node.metadata.name)] = NetworkSet(networks)
+        return by_node
 
     async def _delete_due(self) -> None:
         """Delete the flows whose rule is no longer loaded, if they have been due for the grace period or their IP is reused."""

@@ -10,6 +10,7 @@ the planners see the EndpointSlices through this module, which shows each old IP
     the redirect expires                      10.0.3.9 on c        the same
 
 If c's speaker returns without a boot, and the slices list 10.0.3.7 as ready, the Pod has never stopped and is on c again.
+So is one that becomes ready with its old IP, as on the host network.
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ class Absences(NamedTuple):
 class _Lost(NamedTuple):
     node: NodeName
     endpoint: Endpoint
+    """As it was last listed."""
     endpoint_slice: EndpointSlice
     """The slice that has listed it, for its IP family and ports."""
 
@@ -146,15 +148,21 @@ class LostEndpoints:
         listed = _by_ip(slices)
         for ip, entry in known.items():
             endpoint = listed.get(ip)
-            has_moved = endpoint is not None and endpoint.node_name != entry.node  # A Pod of the same Service has got the IP.
+            if endpoint is not None and self._has_new_owner(entry, endpoint):
+                continue
             has_stopped = self._has_stopped(entry.node, endpoint)
             may_have_stopped = has_stopped or self._is_away(entry.node) or self._absences.api_server
             shown_on = former(entry.node) if has_stopped else entry.node
-            if has_moved or not may_have_stopped or (key, shown_on) in expired:
+            if not may_have_stopped or (key, shown_on) in expired:
                 continue
-            self._lost.setdefault(key, {})[ip] = entry
+            self._lost.setdefault(key, {})[ip] = entry if endpoint is None else entry._replace(endpoint=endpoint)
             if has_stopped:
                 self._former_nodes_of.setdefault(key, set()).add(shown_on)
+
+    def _has_new_owner(self, entry: _Lost, listed: Endpoint) -> bool:
+        """Return whether a Pod of the same Service has a remembered IP now: on another node, or since the node's return."""
+        is_ready_again = listed.is_ready and not entry.endpoint.is_ready
+        return is_ready_again or listed.node_name != entry.node
 
     def _has_stopped(self, node: NodeName, listed: Endpoint | None) -> bool:
         """Return whether a remembered endpoint belongs on the former node, given how the slices list its IP now."""

@@ -61,6 +61,8 @@ class NodeConditions:
         self.missing_or_failed: set[NodeName] = set()
         self._failed: dict[NodeName, str] = {}
         """The nodes that seem to have failed, each with SILENT or NOT_FORWARDING."""
+        self._away_with_api: set[NodeName] | None = None
+        """The nodes that have been away during an outage of the API server or its backoff; None outside such a time."""
 
     def observe(
         self, world: World, peers: PeerTable, in_use: AbstractSet[str | None], now: float, backoff_ends_at: float = -math.inf
@@ -79,18 +81,23 @@ class NodeConditions:
 
         self.reboots.step(world, peers, in_use, now, backoff_ends_at)
         self.missing_or_failed = {*self._failed, *probed, *self.reboots.nodes(Stage.OFF)}
+        if now < backoff_ends_at:
+            self._away_with_api = self.missing_or_failed.union(self._away_with_api or ())
+        else:
+            self._away_with_api = None
 
     @property
     def all_healthy(self) -> bool:
         """Whether no node is missing, failed, unreliable or in a reboot."""
         return not (self.missing_or_failed or self.unreliable or self.reboots.stages)
 
-    def absences(self, *, api_server: bool) -> Absences:
-        """Return the nodes whose Pods may have stopped."""
+    @property
+    def absences(self) -> Absences:
+        """The nodes whose Pods may have stopped."""
         silent = {node for node, reason in self._failed.items() if reason == SILENT}
         down = silent | self.reboots.nodes(Stage.SHUTTING_DOWN)
         booted = self.reboots.nodes(Stage.BOOTING, Stage.BOOTED) - down
-        return Absences(down, self.missing_or_failed, booted, api_server)
+        return Absences(down, self.missing_or_failed, booted, api_server=self._away_with_api is not None)
 
     def nodes_to_avoid(
         self,
@@ -111,8 +118,8 @@ class NodeConditions:
         # A silent node may have had the API server, and then kube-proxy's watch hangs like ours.
         proxy_may_know_more = watch_is_stale and not silent
         booted = [] if proxy_may_know_more else self.reboots.latest_boots(world)
-        if proxy_may_know_more or waits_for_kube_proxy(health_of(world.me, world)):  # See latest_boots() for the latter.
-            former = frozenset()
+        may_miss_new_pods = watch_is_stale and silent.isdisjoint(in_use)
+        former = frozenset() if may_miss_new_pods else self._former_to_avoid(former, world)
 
         rebooting = sorted({*shutting_down, *maybe_shutting_down, *booted})
         reasons = dict.fromkeys(sorted(map(real_node, former)), LOST_PODS)
@@ -120,6 +127,15 @@ class NodeConditions:
         reasons |= dict.fromkeys(sorted(self.unreliable), UNRELIABLE)
         reasons |= failed
         return AvoidedNodes(reasons, failed.keys(), silent, self.unreliable, shutting_down, maybe_shutting_down, booted, former)
+
+    def _former_to_avoid(self, former: AbstractSet[NodeName], world: World) -> AbstractSet[NodeName]:
+        """Return the former nodes whose redirects do more good than harm."""
+        if waits_for_kube_proxy(health_of(world.me, world)):  # Reboots.latest_boots() says why.
+            return frozenset()
+        if self._away_with_api is None:
+            return former
+        # Perhaps only this speaker lacks the API server. A node that was back by then is left to kube-proxy, which knows it.
+        return {node for node in former if real_node(node) in self._away_with_api}
 
     def _fault_seems_here(self, world: World, peers: PeerTable, in_use: AbstractSet[str | None]) -> bool:
         """Return whether this node has failed itself, or sees more failed nodes with endpoints than working nodes.

@@ -10,7 +10,7 @@ back or deleted. Until then, a new connection would reach no better Pod.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
 from typing import TypeAlias
@@ -31,6 +31,7 @@ from speaker.avoidance.lost_endpoints import real_node
 from speaker.avoidance.redirects import PodRedirects
 from speaker.decide.peer_table import Host, PeerTable
 from speaker.decide.world import World
+from speaker.rule_loading.pod_networks import NetworkSet
 
 PodFlows: TypeAlias = tuple[Frontend, IPAddress]
 """The flows to a port of a lost Pod that were redirected to the replacement with this IP."""
@@ -90,10 +91,13 @@ class StalePodFlows:
             if not lost_node.flows:
                 del self._by_node[node]
 
-    def inherit(self, translations: Iterable[Translation], world: World) -> None:
+    def inherit(
+        self, translations: Iterable[Translation], world: World, pod_cidrs: Mapping[NodeName, NetworkSet] | None = None
+    ) -> None:
         """Remember the flows of a previous speaker's redirects, given all DNAT `translations` in conntrack.
 
-        A translation is from a redirect if it leads from one Pod's port to another Pod of the same Service.
+        A translation is from a redirect if it leads from one Pod's port to another Pod of the same Service. An old Pod IP
+        is in no Service, so it is recognized by the `pod_cidrs` of its Node.
         """
         by_destination: dict[str, list[Translation]] = defaultdict(list)
         for translation in translations:
@@ -104,6 +108,7 @@ class StalePodFlows:
             by_destination.pop(address, None)
         if not by_destination:
             return
+        self._inherit_from_old_ips(by_destination, pod_cidrs or {})
         for key in self._caches.services_with_slices():
             slices = self._caches.slices_of(key)
             endpoint_ips = {address for endpoint in endpoints_in(slices) for address in endpoint.addresses}
@@ -111,6 +116,22 @@ class StalePodFlows:
                 continue
             for endpoint in service_endpoints(key, slices):
                 self._inherit_flows_to(endpoint, by_destination.get(endpoint.address, ()), endpoint_ips)
+
+    def _inherit_from_old_ips(
+        self, by_destination: Mapping[str, list[Translation]], pod_cidrs: Mapping[NodeName, NetworkSet]
+    ) -> None:
+        """Remember the translations from an IP in a Node's Pod CIDR to the same port of any Service's Pod."""
+        node_of = {ip: node for ip in by_destination for node, cidrs in pod_cidrs.items() if ip_address(ip) in cidrs}
+        if not node_of:
+            return
+        pod_ports: set[tuple[str, int]] = set()
+        for key in self._caches.services_with_slices():
+            for endpoint in service_endpoints(key, self._caches.slices_of(key)):
+                pod_ports.update((endpoint.address, port) for port in endpoint.ports)
+        for ip, node in node_of.items():
+            for _, port, replacement in by_destination[ip]:
+                if (replacement, port) in pod_ports:
+                    self._by_node[node].flows.add((Frontend(ip_address(ip), "tcp", port), ip_address(replacement)))
 
     def _inherit_flows_to(
         self, endpoint: ServiceEndpoint, translations: Iterable[Translation], endpoint_ips: AbstractSet[str]

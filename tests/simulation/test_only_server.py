@@ -106,6 +106,21 @@ def test_a_pod_without_a_service_gets_the_connections_to_a_reused_ip():
     run(script)
 
 
+def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_ip():
+    async def script(site):
+        await site.reboot_server()
+        pooled = site.redirected_connections()
+        await site.wait_for_api()
+        await asyncio.sleep(15)
+        await site.stage.play(story.KillSpeaker(node="n2", seconds=1))
+        await asyncio.sleep(15)
+        newcomer = Pod("blog", 200, site.server, 0, ips=site.lost.ips)
+        site.cluster.control_plane.start_sandbox(newcomer)
+        assert {upstream.send().pod for upstream in pooled} == {newcomer}
+
+    run(script)
+
+
 def test_an_endpoint_slice_reveals_a_reused_ip_where_pings_are_dropped():
     async def script(site):
         site.server.quirks.ping_policy = "drop"

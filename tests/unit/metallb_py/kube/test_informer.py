@@ -534,3 +534,22 @@ async def test_short_watches_reveal_a_hang_within_seconds_and_lose_no_event() ->
         await until(lambda: server.paths().count("watch") == 3)
         assert int(server.requests[-1].query["timeoutSeconds"]) > 20
         assert not reflector.may_have_missed_changes(now() + 30)
+
+
+async def test_a_server_that_refuses_short_watches_is_not_down_and_may_serve_others() -> None:
+    async def answer(request: Request, line: Line) -> None:
+        if len(server.requests) == 1:
+            await line.answer(200, listing(5, service("a", 1)))
+        elif len(server.requests) == 2:
+            await forever(request, line)
+        else:
+            await line.answer(429, {"kind": "Status", "code": 429, "reason": "TooManyRequests"})
+
+    async with responding(answer) as server, mirroring(server.url) as mirror:
+        reflector = mirror.reflector
+        now = asyncio.get_running_loop().time
+        await until(lambda: len(server.requests) == 2)
+        reflector.use_short_watches(on=True)
+        await until(lambda: reflector.stats.last_outcome is Outcome.BUSY)
+        assert reflector.may_have_missed_changes(now() + 5)
+        assert reflector.server_was_down_at(now()) < 0

@@ -49,10 +49,10 @@ class Outage(Site):
     def backends(self, frontend):
         return {address for address, _ in self.avoider.redirects.all_backends[frontend]}
 
-    def redirected(self, now):
+    def redirected(self, now, **facts):
         self.read_pods()
         for _ in range(5):
-            self.avoider.step(self.world, self.peers, now, api_was_down_at=self.api_was_down_at)
+            self.avoider.step(self.world, self.peers, now, api_was_down_at=self.api_was_down_at, **facts)
         assert not self.avoider.is_busy
         assert self.failures.total == 0
         return self.avoider.redirects.all_backends.keys() & {EXTERNAL_IP, CLUSTER_IP, POD_IP}
@@ -199,6 +199,7 @@ def test_a_boot_revives_no_redirect_that_has_expired(site):
 
 def test_a_boot_that_no_speaker_reports_shows_in_the_slices_after_an_api_outage(site):
     site.api_was_down_at = 29
+    site.redirected(29)
     site.rejoin(after_boot=False)
     assert site.redirected(30) == set()
     site.set_web("web-1 web-2 web-3!")
@@ -218,3 +219,26 @@ def test_a_pod_with_another_pods_old_ip_is_redirected_to_its_own_workload(site):
     site.peers = a_table(members="2", silent="3")
     site.redirected(40)
     assert site.backends(POD_IP) == {ip("other-1")}
+
+
+def test_a_booted_pod_that_becomes_ready_with_its_old_ip_is_used_again(site):
+    site.rejoin(after_boot=True)
+    site.set_web("web-1 web-2 web-3!")
+    assert site.redirected(30) >= {CLUSTER_IP, POD_IP}
+    site.set_web("web-1 web-2 web-3")
+    assert site.redirected(35).isdisjoint({CLUSTER_IP, POD_IP})
+
+
+def test_old_ips_are_left_alone_if_the_api_server_goes_only_after_their_nodes_return(site):
+    site.rejoin(after_boot=True)
+    site.set_web("web-1 web-2 web-3", addresses={"web-3": NEW_IP})
+    assert site.redirected(30) >= {CLUSTER_IP, POD_IP}
+    site.api_was_down_at = 40
+    assert site.redirected(40).isdisjoint({CLUSTER_IP, POD_IP})
+
+
+def test_old_ips_are_left_alone_while_the_watch_hangs_beside_a_dead_node_without_pods(site):
+    site.rejoin(after_boot=True)
+    site.peers = a_table(members="23", silent="4")
+    assert site.redirected(30) >= {CLUSTER_IP, POD_IP}
+    assert site.redirected(31, watch_is_stale=True).isdisjoint({CLUSTER_IP, POD_IP})
