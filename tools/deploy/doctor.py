@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Final
 
 from lbctl.options import EXIT_OK, EXIT_PROBLEM
 from tools.deploy import shell
 from tools.deploy.cluster import Cluster
 from tools.deploy.shell import DeployError
 from tools.deploy.values import Settings
+
+_ABOUT_RECOMMENDED: Final = frozenset({"LB240", "LB241"})
 
 
 def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Settings) -> None:
@@ -22,10 +25,13 @@ def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Se
             f"lbctl cannot check the cluster: {shell.complaint(result)}", "Use an administrator's context.", command
         )
     solved = solved_codes(settings)
+    has_fast_failover = settings.get("recommended.enabled") or settings.get("fastFailover.enabled")
     problems = []
     for outcome in json.loads(result.stdout):
         shell.detail(f"  {outcome['status']:7}  {outcome['headline']}")
         for warning in outcome["warnings"]:
+            if warning["code"] in _ABOUT_RECOMMENDED and not has_fast_failover:
+                continue
             shell.note(cluster.advice(f"WARNING: {warning['code']}: {warning['finding']}. {warning['remedy']}"))
         for finding in outcome["findings"]:
             if finding["code"] in solved:

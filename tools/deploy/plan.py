@@ -180,6 +180,8 @@ def find_destination(options: Options, wanted: Sequence[Node], release: Release)
         return local
     hosts = " ".join(node.name for node in wanted)
     remedy = f"Add REGISTRY=registry.example.org, or {shell.make_variable('NODES', hosts)} to copy it by SSH."
+    if any(node.distribution.needs_registry for node in wanted):
+        remedy = "Add REGISTRY=registry.example.org."
     repository = (release.values.get("image") or {}).get("repository")
     if repository and repository != image.LOCAL_REPOSITORY:
         remedy += f" The release has REGISTRY={repository.rpartition('/')[0]}."

@@ -158,12 +158,16 @@ CHECKS: Final = (
     Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
     Check("cluster", "no node is in maintenance", cluster.check_maintenance),
 )
+_PLATFORM: Final = Check(
+    "cluster", "the platform suits the recommended install", cluster.check_platform, before=True, advisory=True
+)
+"""It runs only before an installation. Afterwards, the speakers test the platform themselves."""
 
 
 def run_checks(facts: Facts, *, before: bool = False) -> list[CheckResult]:
     """Run all checks, or those that work before an installation."""
     if before:
-        return [run_check(check, facts) for check in CHECKS if check.before]
+        return [run_check(check, facts) for check in (*CHECKS, _PLATFORM) if check.before]
     return [run_check(check, facts) for check in CHECKS]
 
 

@@ -1,12 +1,16 @@
 """The judgement of a platform from its Nodes and Pods."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
+from lbctl.analysis.doctor.checks import run_checks
+from lbctl.facts.environment import parse_pod
+from lbctl.facts.model import Environment
 from lbctl.platforms import judge
-from metallb_py.kube.resources import NODES
-from tests.support.lbctl.clusters import a_node
+from metallb_py.kube.resources import NODES, PODS
+from tests.support.lbctl.clusters import a_cluster, a_node, an_object
 
 
 def node(kubelet="v1.34.1", labels=None, k3s_arguments=None):
@@ -56,3 +60,16 @@ def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document,
     assert obstacle in platform.obstacle
     assert bool(platform.obstacle) == bool(obstacle)
     assert platform.may_have_old_cilium == (tag == "latest")
+
+
+@pytest.mark.parametrize(
+    ("tag", "others", "codes"),
+    [("v1.18.3", [], ["LB240"]), ("v1.19.0", [], ["LB241"]), ("v1.18.3", ["kube-proxy-b4n8c"], ["LB060"])],
+)
+def test_the_checks_before_an_install_share_the_judgement(tag, others, codes):
+    spec = {"containers": [{"image": f"quay.io/cilium/cilium:{tag}"}]}
+    documents = [an_object("Pod", name, "kube-system", spec=spec) for name in ("cilium-x7k2p", *others)]
+    pods = tuple(parse_pod(PODS.raw().from_mapping(document)) for document in documents)
+    facts = replace(a_cluster(node()), environment=Environment(pods=pods, proxy={"mode": "ipvs"}))
+    results = run_checks(facts, before=True)
+    assert [finding.code for result in results for finding in (*result.findings, *result.warnings)] == codes
