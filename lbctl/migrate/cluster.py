@@ -154,7 +154,10 @@ async def replaced_objects(credentials: Credentials) -> Objects:
 
 
 async def _pods(client: KubeClient, namespace: str) -> Objects:
-    """Return the Pods of a namespace, and the names and images of all others; none without the permission."""
+    """Return the Pods of a namespace, and the names and images of all others.
+
+    An empty PodList comes first. Without the permission, that is missing too.
+    """
 
     def reduced(pod: RawObject) -> RawObject:
         if pod.metadata.namespace == namespace:
@@ -166,7 +169,8 @@ async def _pods(client: KubeClient, namespace: str) -> Objects:
         listing = await client.list_all(PODS.raw().reduced(reduced))
     except Forbidden:
         return []
-    return [{**pod.document, "kind": "Pod"} for pod in listing.items]
+    pods = [{**pod.document, "kind": "Pod"} for pod in listing.items]
+    return [{"kind": "PodList"}, *pods]
 
 
 async def _helm_charts(reader: _Reader, speakers: Mapping[str, Any], nodes: Objects) -> Objects:

@@ -134,13 +134,15 @@ def _is_metallbs_speaker(document: Object) -> bool:
 
 
 def _pod_images(objects: Sequence[Object]) -> platforms.PodImages | None:
-    """Return None if there is no Pod. A cluster has those of MetalLB, so they were not read."""
+    """Return None unless the Pods of a cluster were listed."""
+    if {"kind": "PodList"} not in objects:
+        return None
     pods = []
     for pod in objects:
         if pod.get("kind") == "Pod":
             images = [at(container, "image", "") for container in objects_at(pod, "spec.containers")]
             pods.append((reference(pod).name, images))
-    return pods or None
+    return pods
 
 
 def _delivery_steps(speakers: Object, pending: Sequence[Release], platform: Platform, stated: Stated) -> Iterator[Step]:
