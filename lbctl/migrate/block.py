@@ -44,7 +44,7 @@ def image_command(nodes: Sequence[Mapping[str, Any]], connection: Mapping[str, s
     distributions = set(map(distribution_of, nodes))
     if any(distribution.needs_registry for distribution in distributions):
         return []
-    linux_nodes = [node for node in nodes if at(node, "status.nodeInfo.operatingSystem", "linux") == "linux"]
+    linux_nodes = [node for node in nodes if at(node, "status.nodeInfo.operatingSystem", "") in {"", "linux"}]
     names = [reference(node).name for node in linux_nodes]
     if any(distribution.loads_images for distribution in distributions):
         names = []
