@@ -81,7 +81,7 @@ def _failures(followed: FollowedRoute) -> Iterator[Cause]:
     """Yield why `lbctl explain` fails a route. NodeLoss itself says that a backend leads to no Pod."""
     for finding in followed.findings:
         if not finding.advisory and not (finding.code in {"LB012", "LB204"} and followed.route.backends):
-            yield Cause(UNKNOWN, f"it fails now: {finding.text}", f"Run `lbctl explain {followed.route.kind.lower()}/NAME`.")
+            yield Cause(UNKNOWN, f"it fails now: {finding.text}", "Run `lbctl doctor`, which names the remedy.")
 
 
 def _foreign_parts(route: Route) -> Iterator[str]:
