@@ -114,4 +114,5 @@ async def _pod_settings(client: KubeClient) -> tuple[PodInfo, ...] | None:
 def _owners_and_placement(pod: workloads.Pod) -> workloads.Pod:
     labels = {key: value for key, value in (pod.metadata.labels or {}).items() if key == workloads.TEMPLATE_HASH}
     metadata = replace(pod.metadata, labels=labels, annotations=None)
-    return workloads.Pod(metadata=metadata, spec=replace(pod.spec, containers=None))
+    containers = pod.spec.containers if pod.spec.host_network else None  # For the version of the CNI.
+    return workloads.Pod(metadata=metadata, spec=replace(pod.spec, containers=containers))
