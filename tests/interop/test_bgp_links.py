@@ -128,6 +128,8 @@ async def test_link_bandwidth_weights_ecmp(tmp_path: Path) -> None:
 
         def proportional() -> bool:
             now = shares()
-            return now.keys() == {"192.0.2.21", "192.0.2.22"} and now["192.0.2.22"] == 3 * now["192.0.2.21"]
+            if now.keys() != {"192.0.2.21", "192.0.2.22"}:
+                return False
+            return now["192.0.2.21"] == now["192.0.2.22"] // 3  # FRR 10.3 scales the largest weight to 254, and rounds down.
 
         await us.until(proportional, "FRR's kernel sends three times as much to the node with three endpoints")
