@@ -173,7 +173,7 @@ def _later_hops(explanation: Explanation, view: Service | None, facts: Facts) ->
     if explanation.announced_by or not (explanation.routers or only_bgp):
         yield _node(explanation, facts)
     if explanation.routers or (only_bgp and not explanation.announced_by):
-        yield _routers(explanation)
+        yield _routers(explanation, facts)
     yield _proxy(explanation, facts)
     yield _endpoints(explanation, view, facts)
     if view is None:
@@ -288,11 +288,16 @@ def _node(explanation: Explanation, facts: Facts) -> Hop:
     return Hop(NODE, State.OK, text, data={"node": node, "next": successors})
 
 
-def _routers(explanation: Explanation) -> Hop:
+def _routers(explanation: Explanation, facts: Facts) -> Hop:
     if not explanation.routers or not explanation.announced:
         return _not_announced(ROUTERS, explanation)
     peers = [f"to {peer} by {join_limited(nodes, 5)}" for peer, nodes in explanation.routers.items()]
     text = f"Advertised {'; '.join(peers)}. Only a router shows whether it accepts the route"
+    view = facts.service(explanation.service)
+    if view is not None and view.spec.external_traffic_policy != "Local" and facts.has_read("slices", view.key):
+        advertising = {node for nodes in explanation.routers.values() for node in nodes}
+        if not advertising <= endpoints.ready_nodes(view.key, facts):
+            text += ". With externalTrafficPolicy: Cluster, nodes without a Pod advertise too"
     return Hop(ROUTERS, State.OK, text, data={"routers": explanation.routers})
 
 

@@ -63,6 +63,8 @@ def _hints(explanation: Explanation, facts: Facts) -> Iterator[Step]:
     for suspect in network_policies.source_filters(view, facts):
         if suspect.text not in explanation.sentence:
             yield Step("clients", f"{suspect.text}; if connections fail, set it to Local", "NetworkPolicy")
+    for note in network_policies.ineffective_filters(view, facts):
+        yield Step("clients", note, "NetworkPolicy")
     annotations = view.metadata.annotations or {}
     for key, value in annotations.items():
         if _PROXY_PROTOCOL.search(key) and value.lower() not in {"", "false", "none"}:

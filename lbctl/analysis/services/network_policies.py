@@ -56,7 +56,7 @@ def source_filter(service: Service, port: str, facts: Facts) -> Finding | None:
             continue
         policies = isolating(pod.policies, pod.labels)
         rules = rules_for(policies, [pod.number])
-        blocks = [peer["ipBlock"] for rule in rules for peer in objects_at(rule, "from") if "ipBlock" in peer]
+        blocks = _blocks(rules)
         is_open_to_all = any(not rule.get("from") for rule in rules)
         if is_open_to_all or not blocks or all(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts)):
             continue
@@ -71,6 +71,34 @@ def source_filters(service: Service, facts: Facts) -> list[Finding]:
     """Return the distinct source_filter() of all ports."""
     by_port = [source_filter(service, pod_ports.name_of(port), facts) for port in service.spec.ports or ()]
     return [finding for finding in dict.fromkeys(by_port) if finding is not None]
+
+
+def ineffective_filters(service: Service, facts: Facts) -> list[str]:
+    """Return a note for policies that list some clients, but admit all, because kube-proxy gives them a node's IP."""
+    if service.spec.external_traffic_policy == "Local" or service.spec.load_balancer_source_ranges:
+        return []
+    notes = []
+    for pod in facts.pod_ports.get(service.key, ()):
+        policies = isolating(pod.policies, pod.labels)
+        rules = rules_for(policies, [pod.number])
+        blocks = _blocks(rules)
+        is_open_to_all = any(not rule.get("from") for rule in rules) or any(map(_is_everybody, blocks))
+        admits_a_node = any(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts))
+        if pod.port.endswith("/TCP") and admits_a_node and not is_open_to_all:
+            names = join_limited([policy.key for policy in policies], 3)
+            notes.append(
+                f"NetworkPolicy {names} may admit every client: with externalTrafficPolicy: Cluster, the Pods see a node's IP. "
+                "To limit the clients, set it to Local, or use spec.loadBalancerSourceRanges"
+            )
+    return list(dict.fromkeys(notes))
+
+
+def _blocks(rules: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    return [peer["ipBlock"] for rule in rules for peer in objects_at(rule, "from") if "ipBlock" in peer]
+
+
+def _is_everybody(block: Mapping[str, Any]) -> bool:
+    return at(block, "cidr", "").endswith("/0") and not block.get("except")
 
 
 def _possible_sources(pod_address: str, facts: Facts) -> list[IPAddress]:

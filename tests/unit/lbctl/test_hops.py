@@ -103,6 +103,10 @@ def test_doctor_names_the_bgp_services_beyond_its_limit(capsys, tried, is_named)
     assert ("ports of default/web" in capsys.readouterr().out) == is_named
 
 
+def test_it_says_why_nodes_without_a_pod_advertise(run):
+    assert "nodes without a Pod advertise too" in run(routed(a_service()))["hops"]["routers"]["detail"]
+
+
 def test_bgp_has_routers_instead_of_a_node(run):
     hops = run(routed(a_service()))["hops"]
     assert "node" not in hops

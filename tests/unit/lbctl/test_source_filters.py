@@ -60,3 +60,18 @@ def test_it_is_only_a_note_while_connections_work(capsys):
     assert codes(run_probe, row, capsys) == codes(run_explain, row, capsys) == []
     run_explain(row, "text")
     assert "NetworkPolicy default/office admits 198.51.100.0/24" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_named"),
+    [
+        (cluster(block("192.0.2.0/24"), block("198.18.0.0/16")), True),
+        (cluster(block("0.0.0.0/0", **{"except": ["203.0.113.0/24"]})), True),
+        (cluster(block("0.0.0.0/0")), False),
+        (cluster(OFFICE), False),
+        (cluster(block("192.0.2.0/24"), changes=[a_service(**LOCAL), pods("IPv4", "n1")]), False),
+    ],
+)
+def test_a_policy_that_admits_the_nodes_admits_every_client(facts, is_named, capsys):
+    assert run_explain(Row("", "", facts), "text") == 0
+    assert ("may admit every client" in capsys.readouterr().out) == is_named
