@@ -69,7 +69,7 @@ def in_use(key: str, announcers: Announcers, facts: Facts) -> Iterator[Finding]:
             continue
         until = f"for up to {left_s:.0f} s more" if left_s < math.inf else "until it returns, as holdTime is 0"
         text = f"{claim.node} is down, but BGPPeer {peer.name} may send it traffic {until}"
-        has_rival = route_failover.applies_to(key, facts) and route_failover.has_rival(peer, announcers.routers, facts)
+        has_rival = route_failover.applies_to(key, facts) and route_failover.has_rival(key, peer, announcers.routers, facts)
         if not has_rival:
             yield Finding("LB233", text, route_failover.advice(peer, facts))
         elif obstacle := route_failover.speaker_obstacle(facts):

@@ -33,7 +33,7 @@ class Outbidding:
         """Return why a router feeds a dead node, given the `withdrawal` that it would make on its own."""
         peer = route_failover.peers_by_name(self._facts).get(peer_name)
         is_metallb = features.detection.outage == limits.NO_OUTAGE  # It leaves all detection to the router.
-        if peer is None or is_metallb or not route_failover.has_rival(peer, survivors, self._facts):
+        if peer is None or is_metallb or not route_failover.has_rival(key, peer, survivors, self._facts):
             return withdrawal
         if key not in self.services:
             if peer_name not in self._advice:
