@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from lbctl.analysis import strict_network
+from lbctl.analysis.advice import fitted
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
 from lbctl.analysis.doctor import closed_ports, cluster, configuration, gaps, processes
@@ -183,11 +184,10 @@ def installation_findings(facts: Facts) -> list[Finding]:
         configuration.check_pools,
         configuration.check_gateways,
         cluster.check_maintenance,
-        availability.warnings,
     )
     findings: list[Finding] = []
     for check in checks:
         output = check(facts)
         if output is not None and not isinstance(output, str):
             findings += output
-    return findings
+    return findings + [fitted(warning, facts) for warning in availability.warnings(facts)]

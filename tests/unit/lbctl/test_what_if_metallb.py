@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from config.networks import NETWORKS
+from lbctl.analysis.doctor.checks import installation_findings, run_checks
 from lbctl.commands.what_if import render_forecast
 from lbctl.dashboard.page import Freshness, page
 from lbctl.dashboard.view import view
@@ -144,3 +145,15 @@ def test_the_dashboard_shows_both_outages():
     html = page(view(site.facts(), site.applications()), Freshness("1", "12:00:00", 0))
     assert "up to 10 s with MetalLB<br>up to 1.5 s after a switch" in html
     assert "switching gains nothing" in html
+
+
+def test_doctor_and_status_advise_finishing_the_migration_instead_of_giving_metallb_our_flags():
+    site = SiteBuilder()
+    (container,) = site.find("Pod")[-1]["spec"]["containers"]
+    container |= {"image": "quay.io/metallb/speaker:v0.16.2", "args": []}
+    del site.statuses["n3"]
+    facts = site.facts()
+    of_doctor = [warning for result in run_checks(facts) for warning in result.warnings]
+    for findings in (of_doctor, installation_findings(facts)):
+        advised = {finding.code for finding in findings if "lbctl migrate plan" in finding.remedy}
+        assert advised >= {"LB076", "LB085"}
