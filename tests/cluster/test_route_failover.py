@@ -37,6 +37,8 @@ APP = "echo"
 EVERY_S = 0.05
 FAST_S = 1.5
 SLOW_S = 4.5
+UDP_S = 3
+"""The manual's limit with direct server return: new flows visit a silent node for as long as it may only be paused."""
 PAUSE_S = 1.5
 OFF_S = 12
 AFTERMATH_S = 5
@@ -193,7 +195,8 @@ class RoutedSite(Site):
                     f"{result}, longest wait {held.longest_wait_s(target.name):.1f} s, load {os.getloadavg()[0]:.0f}",
                     flush=True,
                 )
-                if only in target.name and (lost > lost_s or avoidable):
+                limit_s = max(lost_s, UDP_S) if lost_s and Protocol.UDP in target.protocols else lost_s
+                if only in target.name and (lost > limit_s or avoidable):
                     self.failed_limits.append(result)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from config.rules import ROUTE_FAILOVER
 from speaker.bgp.advertising.outbidding import FIRST_MED
-from speaker.decide.promises import GRACEFUL_RESTART_S, READY_WAIT_S
+from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.reconcile import ROUTES_WAIT_S
@@ -25,6 +25,8 @@ INSTALLS = {
     "strict": {"recommended": True, "strict_network": True},
 }
 in_each_install = pytest.mark.parametrize("install", INSTALLS)
+VERDICTS_S = 6
+"""The sides of a partition do not reach their verdicts at the same instant."""
 WITHOUT_MED = ("--disable-node-health",)
 """Such a speaker publishes no MED, like one of an older release."""
 
@@ -225,7 +227,7 @@ def test_a_node_whose_routes_are_gone_causes_no_second_rehash(install, ip, event
 def test_a_node_that_is_cut_off_from_its_peers_does_not_get_all_traffic(install, nodes):
     async def script(site):
         site.world.spawn(site.stage.play(story.Partition(nodes=("n1",), seconds=150)))
-        await asyncio.sleep(6)  # The sides do not reach their verdicts at the same instant.
+        await asyncio.sleep(VERDICTS_S)
         assert "n1" not in await site.next_hops_during(140)
         await asyncio.sleep(5)
         await site.routed_to(*site.cluster.nodes, within_s=5)
@@ -233,24 +235,42 @@ def test_a_node_that_is_cut_off_from_its_peers_does_not_get_all_traffic(install,
     simulate(script, install, nodes=nodes)
 
 
+def cut_one_way(site, senders, receivers):
+    """Drop what some nodes send to others. The router still reaches all."""
+    connects = site.cluster.switch.connects
+
+    def connects_one_way(sender, to, *network):
+        return connects(sender, to, *network) and not (sender in senders and to in receivers)
+
+    site.cluster.switch.connects = connects_one_way
+    site.cluster.switch.changed()
+
+
 @in_each_install
-def test_a_node_that_hears_its_peers_but_cannot_answer_does_not_get_all_traffic(install):
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_node_that_hears_its_peers_but_cannot_answer_does_not_get_all_traffic(install, nodes):
     async def script(site):
-        mute = site.node("n1")
-        connects = site.cluster.switch.connects
-
-        def connects_one_way(sender, to, *network):
-            return connects(sender, to, *network) and not (sender is mute and to in site.nodes[1:])
-
-        site.cluster.switch.connects = connects_one_way
-        site.cluster.switch.changed()
+        cut_one_way(site, site.nodes[:1], site.nodes[1:])
+        await asyncio.sleep(VERDICTS_S)
         assert "n1" not in await site.next_hops_during(100)
 
-    simulate(script, install)
+    simulate(script, install, nodes=nodes)
 
 
 @in_each_install
-def test_a_speaker_that_starts_cut_off_advertises_soon_but_does_not_get_all_traffic(install):
+@pytest.mark.parametrize("nodes", [2, 3, 5])
+def test_a_node_that_cannot_hear_its_peers_does_not_get_all_traffic(install, nodes):
+    async def script(site):
+        cut_one_way(site, site.nodes[1:], site.nodes[:1])
+        await asyncio.sleep(VERDICTS_S)
+        assert "n1" not in await site.next_hops_during(100)
+
+    simulate(script, install, nodes=nodes)
+
+
+@in_each_install
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_speaker_that_starts_cut_off_advertises_soon_but_does_not_get_all_traffic(install, nodes):
     async def script(site):
         await site.lower_the_med()
         node = site.node("n1")
@@ -259,11 +279,23 @@ def test_a_speaker_that_starts_cut_off_advertises_soon_but_does_not_get_all_traf
         await site.start_speaker(node)
         assert await site.world.until(lambda: "n1" in site.meds(), ROUTES_WAIT_S + 4)
         assert ROUTES_WAIT_S + 4 < JOIN_WAIT_MAX_S
-        assert await site.next_hops_during(GRACEFUL_RESTART_S + 30) == {"n2 n3"}
+        others = " ".join(other.name for other in site.nodes[1:])
+        assert await site.next_hops_during(GRACEFUL_RESTART_S + 30) == {others}
         site.block_memberlist(node, ())
         await site.until_all_have_one_med()
 
-    simulate(script, install)
+    simulate(script, install, nodes=nodes)
+
+
+def test_a_speaker_that_starts_in_a_partition_gives_way_when_the_others_stay_ready():
+    async def script(site):
+        await site.kill_speaker(site.node("n1"))
+        site.world.spawn(site.stage.play(story.Partition(nodes=("n1",), seconds=150)))
+        await site.start_speaker(site.node("n1"))
+        await asyncio.sleep(KUBERNETES_NOTICES_S + 3)
+        assert "n1" not in await site.next_hops_during(60)
+
+    simulate(script)
 
 
 # Stale routes.
@@ -287,6 +319,21 @@ def test_a_stale_route_does_not_win_after_all_survivors_have_restarted(install, 
         assert site.meds() == {node.name: FIRST_MED for node in survivors}
 
     simulate(script, install, nodes=nodes)
+
+
+@in_each_install
+def test_stale_routes_do_not_win_when_the_last_nodes_speaker_restarts(install):
+    async def script(site):
+        await site.lower_the_med()
+        site.cut_power("n1", "n2")
+        await site.routed_to("n3", within_s=6)
+        await site.kill_speaker(site.node("n3"))
+        await site.start_speaker(site.node("n3"))
+        await site.routed_to("n1", "n2", within_s=1)
+        await site.routed_to("n3", within_s=ROUTES_WAIT_S + 4)
+        assert await site.next_hops_during(GRACEFUL_RESTART_S + 10) == {"n3"}
+
+    simulate(script, install)
 
 
 def test_a_node_that_died_before_the_annotation_does_not_get_all_traffic():

@@ -12,7 +12,7 @@ from speaker.bgp.advertising.routes import decide
 from speaker.bgp.exabgp import api
 from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.peer_table import PeerEvent, PeerTable
-from speaker.decide.promises import GRACEFUL_RESTART_S, PATIENCE_S, READY_WAIT_S
+from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, PATIENCE_S, READY_WAIT_S
 from tests.support.builders_speaker import a_service
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad, router, web
 from tests.unit.speaker.peers import join
@@ -41,6 +41,7 @@ class Speaker:
             has_joined=True,
             pods=lambda: pods,
             ready_pods=lambda: pods,
+            answering_hosts=set(),
             misses_us=self.missed_by.__contains__,
             survives_rehash=lambda: has_shares,
         )
@@ -103,20 +104,14 @@ def test_only_a_dead_host_whose_routes_remain_is_outbid(peer, how, host, is_outb
     assert (speaker.med_at(30) < MED) is is_outbid
 
 
-def test_a_node_that_has_declared_this_one_dead_is_not_outbid():
-    speaker = Speaker(b=MED, c=MED)
-    speaker.missed_by.add("b")
+@pytest.mark.parametrize(
+    ("others", "missed_by", "step"), [("bc", "bc", 0), ("bc", "b", MAJORITY_STEP), ("b", "b", MINORITY_STEP)]
+)
+def test_only_a_minority_spares_a_node_that_has_declared_this_one_dead(others, missed_by, step):
+    speaker = Speaker(**dict.fromkeys(others, MED))
+    speaker.missed_by.update(missed_by)
     speaker.lose("b")
-    assert speaker.med_at(1) == MED
-
-
-def test_a_med_that_is_heard_during_a_suspicion_is_adopted_but_not_outbid():
-    speaker = Speaker(b=MED, c=MED)
-    speaker.peers.handle("c", PeerEvent.SUSPECTED, 1)
-    speaker.bidders.published["b"] = MED - MAJORITY_STEP
-    speaker.med_at(1)
-    speaker.lose("b", at=2)
-    assert speaker.med_at(2) == MED - MAJORITY_STEP
+    assert speaker.med_at(1) == MED - step
 
 
 def test_routes_without_a_med_hold_it_back_until_the_router_has_dropped_them():
@@ -131,12 +126,22 @@ def test_routes_without_a_med_hold_it_back_until_the_router_has_dropped_them():
 
 def test_a_long_hold_time_makes_new_speakers_wait_longer_for_a_missing_node():
     speaker = Speaker(router("r", 1, hold_time_s=300), absent=["c"], b=None)
+    speaker.bidders = replace_fields(speaker.bidders, ready_pods=set)
     assert [speaker.med_at(299), speaker.med_at(300)] == [NO_MED, FIRST_MED]
 
 
-def test_a_new_speaker_that_is_outnumbered_sends_the_highest_med_but_vouches_for_none():
+def test_a_new_speaker_sends_the_highest_med_once_the_missing_hosts_have_answered():
     speaker = Speaker(absent=["b", "c"])
-    assert (speaker.outbidder.med, speaker.outbidder.to_publish) == (FIRST_MED, NO_MED)
+    speaker.bidders.answering_hosts.add("b")
+    assert (speaker.med_at(1), speaker.outbidder.unknown) == (NO_MED, {"c"})
+    speaker.bidders.answering_hosts.add("c")
+    assert speaker.med_at(2) == FIRST_MED
+
+
+def test_a_missing_node_whose_pod_stays_ready_is_not_dead():
+    speaker = Speaker(absent=["b"])
+    assert speaker.outbidder.wake_at == KUBERNETES_NOTICES_S
+    assert [speaker.med_at(KUBERNETES_NOTICES_S - 1), speaker.med_at(KUBERNETES_NOTICES_S)] == [NO_MED, FIRST_MED]
 
 
 def test_the_med_follows_a_new_annotation_when_the_shares_are_loaded():
