@@ -275,7 +275,7 @@ def test_later_runs_of_deploy_lose_nothing(empty_cluster: Cluster, ips: dict[str
     assert users_state(cluster) == before
 
     second_clone = clone_for(cluster, tmp_path / "second-clone")
-    next_build(second_clone, images.current(), {})
+    shutil.copy(clone.folder / "next-build.tar", second_clone.folder)
     second_clone.deploy(USUAL)
     assert users_state(cluster) == before
     assert max(migration.values()) <= ROLLOUT_MAX_S
