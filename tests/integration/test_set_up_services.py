@@ -4,6 +4,7 @@ The real apt, dpkg and service helpers install a small package into an overlay o
 booted host: it has no policy-rc.d, and its systemctl records what it is asked to start or stop.
 """
 
+import fcntl
 import hashlib
 import os
 import select
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from lab.waiting import wait_for
 from tests.support.patience import PATIENCE_S
 
 pytestmark = pytest.mark.needs("root")
@@ -164,5 +166,20 @@ def test_ctrl_c_leaves_no_package_for_the_next_apt_to_start(host: Host) -> None:
 def test_set_up_finishes_a_package_that_a_crash_left_unpacked(host: Host) -> None:
     assert host.run("dpkg --unpack /repository/example.deb") == 0
     host.run(SET_UP)
+    assert host.configured()
+    assert (host.enabled(), host.started()) == ([], "")
+
+
+@pytest.mark.parametrize("lock", ["var/lib/apt/lists/lock", "var/lib/dpkg/lock-frontend", "var/cache/apt/archives/lock"])
+def test_set_up_waits_for_a_program_that_has_one_of_apts_locks(host: Host, lock: str) -> None:
+    output = host.root / "output"
+    output.touch()
+    with (host.root / lock).open("w") as held:
+        fcntl.lockf(held, fcntl.LOCK_EX)
+        set_up = host.start(f"{SET_UP} >/output")
+        wait_for(lambda: "waiting" in output.read_text() or set_up.poll() is not None, "set-up to meet the lock")
+        assert set_up.poll() is None
+        assert not host.configured()
+    set_up.wait(PATIENCE_S)
     assert host.configured()
     assert (host.enabled(), host.started()) == ([], "")
