@@ -71,7 +71,10 @@ class Outcome:
 
 
 def described(kind: Kind) -> Router:
-    """A router with its ends of the sessions. BIRD keeps routes over restarts."""
+    """A router with its ends of the sessions. BIRD keeps routes over restarts.
+
+    FRR gets no BFD with iBGP: that is multihop before the first BGP session, which FRR 10.3 refuses while BFD is down.
+    """
     neighbors = tuple(
         Neighbor(
             name=name,
@@ -80,7 +83,7 @@ def described(kind: Kind) -> Router:
             local=theirs,
             hold_time_s=9,
             graceful_restart_s=30 if kind is Kind.BIRD else 0,
-            bfd=None if kind is Kind.GOBGP else BFD,
+            bfd=None if kind is Kind.GOBGP or (kind is Kind.FRR and our_as == ROUTER_AS) else BFD,
         )
         for name, (there, ours, theirs, our_as) in SESSIONS.items()
         if there is kind
