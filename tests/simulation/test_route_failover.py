@@ -1,15 +1,20 @@
 """Route failover: live nodes outbid a dead node's routes, and no fault makes that much worse than having no MED."""
 
 import asyncio
+from ipaddress import ip_address
+from itertools import pairwise
 
 import pytest
 
 from config.rules import ROUTE_FAILOVER
 from speaker.bgp.advertising.outbidding import FIRST_MED
+from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH
+from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
 from speaker.decide.shares import DIRECT_RETURN
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.reconcile import ROUTES_WAIT_S
+from tests.support.marks import long
 from tests.support.simulated_cluster import plan, programs, story
 from tests.support.simulated_cluster.control_plane import SERVICES
 from tests.support.simulated_cluster.run import run_script
@@ -162,6 +167,55 @@ def test_a_node_that_returns_adopts_the_med_and_changes_no_other_route(install):
     simulate(script, install)
 
 
+def add_services(cluster, count):
+    """Create Local Services with an endpoint on each node, of which only the daemons know."""
+    pool = plan.pool("bgp")
+    pool["spec"]["addresses"].append("10.128.0.0/16")
+    cluster.configure(pool)
+    listeners = cluster.api.listeners
+    cluster.api.listeners = []
+    ports = [{"protocol": "TCP", "port": 80}]
+    for number in range(count):
+        name = f"s{number}"
+        spec = {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ipFamilies": ["IPv4"], "ports": ports}
+        spec["loadBalancerIP"] = str(ip_address("10.128.0.1") + number)
+        spec["clusterIPs"] = [str(ip_address("10.97.0.1") + number)]
+        cluster.api.create("/api/v1/namespaces/apps/services", {"kind": "Service", "metadata": {"name": name}, "spec": spec})
+        first_pod = ip_address("198.19.0.0") + len(cluster.nodes) * number
+        endpoints = [{"addresses": [str(first_pod + index)], "nodeName": node} for index, node in enumerate(cluster.nodes)]
+        metadata = {"name": name, "labels": {"kubernetes.io/service-name": name}}
+        endpoint_slice = {"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}
+        cluster.api.create("/apis/discovery.k8s.io/v1/namespaces/apps/endpointslices", endpoint_slice)
+    cluster.api.listeners = listeners
+
+
+@pytest.mark.parametrize("count", [300, pytest.param(3000, marks=long)])
+def test_a_death_changes_the_routes_of_many_services_a_batch_at_a_time(count):
+    async def script(site):
+        add_services(site.cluster, count)
+        await site.wait_for(lambda: sum(len(hops) == len(site.nodes) for hops in site.router.next_hops.values()) > count)
+        await asyncio.sleep(10)
+        table = speaker_on(site.node("n2")).bgp.announcer.table
+        (routes,) = table.routes.values()
+        med_before = site.meds()["n2"]
+        changed_by_turn = [0]
+        run_once = site.world.loop._run_once
+
+        def count_changed_routes():
+            run_once()
+            if table.has_outdated_meds:
+                changed_by_turn.append(sum(route.med < med_before for route in routes.values()))
+
+        site.world.loop._run_once = count_changed_routes
+        site.cut_power("n1")
+        dead = site.node("n1")
+        assert await site.world.until(lambda: all(dead not in hops for hops in site.router.next_hops.values()), 1.5)
+        steps = [after - before for before, after in pairwise([*changed_by_turn, len(routes)])]
+        assert max(steps) <= MED_UPDATES_PER_BATCH + SERVICES_PER_BATCH
+
+    simulate(script)
+
+
 # Harmless causes.
 
 
@@ -223,7 +277,7 @@ def test_a_node_whose_routes_are_gone_causes_no_second_rehash(install, ip, event
 
 
 @in_each_install
-@pytest.mark.parametrize("nodes", [2, 3, 5])
+@pytest.mark.parametrize("nodes", [2, 3, pytest.param(5, marks=long)])
 def test_a_node_that_is_cut_off_from_its_peers_does_not_get_all_traffic(install, nodes):
     async def script(site):
         site.world.spawn(site.stage.play(story.Partition(nodes=("n1",), seconds=150)))
