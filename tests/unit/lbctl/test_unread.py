@@ -70,7 +70,7 @@ def test_stale_status_of_dead_speaker_is_ignored() -> None:
     assert found is not None
     assert (found.announced, found.routers) == (False, {})
     assert (
-        "but is not announced: the BGP session between n1 and router is down: it refuses connections to port 179"
+        "but is not announced: the BGP session between n1 and router (192.0.2.1) is down: it refuses connections to port 179"
         in found.sentence
     )
     assert [one.code for one in found.findings] == ["LB042"]

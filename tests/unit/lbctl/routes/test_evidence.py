@@ -216,12 +216,13 @@ def test_objects_that_could_not_be_listed_are_not_checked():
 @pytest.mark.parametrize(
     "objects",
     [
-        ["Ingress", *nginx("--publish-service=default/traefik"), aged(ingress(address=""), 10)],
-        ["HTTPRoute", aged(gateway(), 10) | {"status": {}}, http_route(conditions=[])],
+        lambda: ["Ingress", *nginx("--publish-service=default/traefik"), aged(ingress(address=""), 10)],
+        lambda: ["HTTPRoute", aged(gateway(), 10) | {"status": {}}, http_route(conditions=[])],
     ],
+    ids=["Ingress", "Gateway"],
 )
 def test_a_new_object_without_a_status_is_no_failure(objects):
-    path = follow(*site(*objects))
+    path = follow(*site(*objects()))  # Their age counts from now, and not from when pytest collects the test.
     assert (path.status, path.findings) == ("UNKNOWN", [])
     assert any("Try again" in hop.hint for hop in path.hops)
 
