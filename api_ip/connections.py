@@ -17,6 +17,7 @@ from metallb_py.kernel.netlink import tcp
 from metallb_py.kernel.netlink.client import FAMILIES
 from metallb_py.kernel.packets.syn import Flow, syn_ack_segment
 
+_PORT_BYTES: Final = 2
 _MAPPED: Final = bytes(10) + b"\xff\xff"
 """How an IPv4 address begins in an IPv6 socket, which is what the API server listens on."""
 
@@ -77,11 +78,17 @@ def reset(ip: IPAddress, port: int, stranded: Iterable[Client]) -> None:
     with socket.socket(FAMILIES[ip.version], socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_TCP) as raw:
         raw.bind((str(ip), 0))
         for client in stranded:
-            client_ip = ip_address(client[:-2])
-            client_port = int.from_bytes(client[-2:])
+            client_ip, client_port = _unpack(client)
             flow = Flow(b"", b"", ip, client_ip, port, client_port)
             with suppress(OSError):  # There is no route to this client.
                 raw.sendto(syn_ack_segment(flow), (str(flow.target), 0))
+
+
+def _unpack(client: Client) -> tuple[IPAddress, int]:
+    """Return a client's IP and port."""
+    packed_ip = client[:-_PORT_BYTES]
+    packed_port = client[-_PORT_BYTES:]
+    return ip_address(packed_ip), int.from_bytes(packed_port)
 
 
 def _sockets(ip: IPAddress, port: int, states: int) -> Iterator[tuple[Socket, Client]]:

@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -85,6 +86,55 @@ def report(document: objects.RawObject) -> Report:
     )
 
 
+class _Claims:
+    """What the speakers' reports say, by Service."""
+
+    def __init__(self) -> None:
+        self.any_seen = False
+        """Whether any speaker has ever made a report."""
+        self._by_service: defaultdict[ServiceKey, dict[ObjectKey, tuple[Claim, ...]]] = defaultdict(dict)
+        self._service_of: dict[ObjectKey, ServiceKey] = {}
+
+    @property
+    def services(self) -> Collection[ServiceKey]:
+        """The Services that have a report."""
+        return self._by_service.keys()
+
+    def add(self, key: ObjectKey, latest: Report, protocol: str) -> None:
+        """Store a report's claims."""
+        self.any_seen = True
+        self._service_of[key] = latest.service
+        self._by_service[latest.service][key] = _claims_in(latest, protocol)
+
+    def remove(self, key: ObjectKey) -> ServiceKey | None:
+        """Drop a report's claims, and return its Service; None if it is unknown."""
+        service = self._service_of.pop(key, None)
+        if service is not None:
+            self._by_service[service].pop(key, None)
+            if not self._by_service[service]:
+                del self._by_service[service]
+        return service
+
+    def of(self, service: ServiceKey) -> Iterator[Claim]:
+        """Yield the claims for a Service."""
+        for claims in self._by_service.get(service, {}).values():
+            yield from claims
+
+
+@dataclass(slots=True)
+class _Site:
+    """What is known of the speakers and the nodes. It is refreshed every STEP_S."""
+
+    speakers: Speakers | None = None
+    """None until their stores are synced."""
+    any_state_seen: bool = False
+    """Whether any speaker has ever had a ConfigurationState."""
+    any_speaker_running: bool = True
+    any_node_eligible: bool = True
+    in_rollout: bool = False
+    rollout_seen_at: float = -math.inf
+
+
 class AnnouncedConditions:
     """Keeps the Announced conditions up to date. Run each of tasks() in its own task."""
 
@@ -112,14 +162,8 @@ class AnnouncedConditions:
         """Since when each Service with an IP has been unannounced."""
         self._due: dict[ServiceKey, float] = {}
         """When to recheck each of them."""
-        self._claims_by_service: defaultdict[ServiceKey, dict[ObjectKey, tuple[Claim, ...]]] = defaultdict(dict)
-        self._service_of: dict[ObjectKey, ServiceKey] = {}
-        self._any_report_seen = False
-        """Whether any speaker has ever made a report."""
-        self._any_state_seen = False
-        """Whether any speaker has ever had a ConfigurationState."""
-        self._any_speaker_running = True
-        self._any_node_eligible = True
+        self._claims = _Claims()
+        self._site = _Site()
         self._labels: tuple[float, Mapping[str, Mapping[str, str]]] | None = None
         """The labels of all nodes and when they were listed; fetched on demand."""
         self._worker: Worker[ServiceKey] = Worker(client, self._sync, PACE, log=log, failure_event="announced_not_written")
@@ -143,10 +187,6 @@ class AnnouncedConditions:
                     log=log,
                 )
             )
-        self._state: Speakers | None = None
-        """The state of the speakers; None until its stores are synced."""
-        self._rollout = False
-        self._rollout_seen_at = -math.inf
         self._pods = stores.pods
         self._pod_watch = OptionalWatch(
             client,
@@ -173,19 +213,13 @@ class AnnouncedConditions:
 
     def _on_report(self, protocol: str, key: ObjectKey) -> None:
         """Handle a new, changed or deleted report of a speaker."""
-        service_before = self._service_of.pop(key, None)
+        service_before = self._claims.remove(key)
         if service_before is not None:
-            self._claims_by_service[service_before].pop(key, None)
-            if not self._claims_by_service[service_before]:
-                del self._claims_by_service[service_before]
             self._enqueue(service_before)
         latest = self._reports[protocol].get(key)
-        if latest is None:
-            return
-        self._any_report_seen = True
-        self._service_of[key] = latest.service
-        self._claims_by_service[latest.service][key] = _claims_in(latest, protocol)
-        self._enqueue(latest.service)
+        if latest is not None:
+            self._claims.add(key, latest, protocol)
+            self._enqueue(latest.service)
 
     def _enqueue(self, key: str) -> None:
         self._worker.request(ServiceKey(key))
@@ -220,13 +254,15 @@ class AnnouncedConditions:
     def _refresh_cluster_facts(self) -> None:
         """Update whether any speaker is running, and whether any node is eligible."""
         has_states = any(state.node for state in self._stores.node_stores.states.snapshot().values())
-        self._any_state_seen |= has_states
+        self._site.any_state_seen |= has_states
         # MetalLB's speakers have ConfigurationStates only since 0.15.3.
-        self._any_speaker_running = has_states or bool(self._service_of) or not self._any_state_seen
+        would_have_states = self._site.any_state_seen
+        shows_life = has_states or bool(self._claims.services)
+        self._site.any_speaker_running = shows_life or not would_have_states
         nodes = self._stores.node_stores.nodes.snapshot().values()
         honour = self._honour_exclude_label()
         excluded = (node_obstacle(has_exclude_label=node.excluded, honour_exclude_label=honour) for node in nodes)
-        self._any_node_eligible = not nodes or not all(excluded)
+        self._site.any_node_eligible = not nodes or not all(excluded)
 
     def _honour_exclude_label(self) -> bool:
         return not any(pod.ignores_exclude_label for pod in self._pods.snapshot().values())
@@ -239,30 +275,26 @@ class AnnouncedConditions:
         nodes = node_stores.nodes.snapshot().values()
         states = node_stores.states.snapshot().values()
         pods = self._pods.snapshot().values()
-        old = self._state
+        old = self._site.speakers
         new = speakers_of(nodes, states, [(pod.node, pod.running) for pod in pods])
-        self._state = new
+        self._site.speakers = new
         nodes_in_rollout = {pod.node for pod in pods if pod.in_rollout}
-        self._rollout = bool(nodes_in_rollout - new.unreachable)
-        if self._rollout:
-            self._rollout_seen_at = asyncio.get_running_loop().time()
+        self._site.in_rollout = bool(nodes_in_rollout - new.unreachable)
+        if self._site.in_rollout:
+            self._site.rollout_seen_at = asyncio.get_running_loop().time()
         if old is None:
             self._enqueue_all()
         elif new != old:
             changed_nodes = _changed_nodes(old, new)
-            for service in self._claims_by_service:
-                if any(claim.node in changed_nodes for claim in self._claims(service)):
+            for service in self._claims.services:
+                if any(claim.node in changed_nodes for claim in self._claims.of(service)):
                     self._enqueue(service)
-
-    def _claims(self, service: ServiceKey) -> Iterator[Claim]:
-        for claims in self._claims_by_service.get(service, {}).values():
-            yield from claims
 
     def _can_decide(self) -> bool:
         """Return whether a missing report proves anything: all reports are synced, and a speaker has been seen."""
         all_granted = all(watch.granted for watch in self._watches)
         all_synced = all(store.synced for store in self._reports.values())
-        any_speaker_seen = self._any_report_seen or self._any_state_seen
+        any_speaker_seen = self._claims.any_seen or self._site.any_state_seen
         return all_granted and all_synced and any_speaker_seen
 
     def _reports_forbidden(self) -> bool:
@@ -300,10 +332,10 @@ class AnnouncedConditions:
         if not service.recorded.addresses or not self._is_ours(service):
             self._unannounced_since.pop(service.key, None)
             return None
-        if self._state is None:
+        if self._site.speakers is None:
             return current
         config = self._configuration.compiled.config
-        evidence = evaluate(self._claims(service.key), self._state)
+        evidence = evaluate(self._claims.of(service.key), self._site.speakers)
         # A Service taken over from MetalLB is written to only if something is wrong with it.
         untouched = current is None and service.recorded.condition is None
         presumed_announced = untouched and bool(evidence.unverified)
@@ -326,9 +358,9 @@ class AnnouncedConditions:
 
         # No Pod shows the rollout before the new one is created, nor between its readiness and its status objects.
         was_announced = current is not None and current.announced is not False
-        lost_in_rollout = was_announced and self._rollout_seen_at >= unannounced_since - GRACE_S
+        lost_in_rollout = was_announced and self._site.rollout_seen_at >= unannounced_since - GRACE_S
         rollout_ends = unannounced_since + ROLLOUT_S
-        rollout_explains_it = self._rollout or lost_in_rollout
+        rollout_explains_it = self._site.in_rollout or lost_in_rollout
         rollout = rollout_explains_it and now < rollout_ends
         if rollout:
             self._due[service.key] = rollout_ends
@@ -337,10 +369,10 @@ class AnnouncedConditions:
             evidence=evidence,
             config=config,
             advertisements_synced=self._stores.validated_synced,
-            any_speaker_running=self._any_speaker_running,
-            any_node_eligible=self._any_node_eligible,
+            any_speaker_running=self._site.any_speaker_running,
+            any_node_eligible=self._site.any_node_eligible,
             ready=await self._has_endpoints(service.key),
-            sharer_announced=service.sharing.different_pods and self._is_sharer_announced(service, self._state),
+            sharer_announced=service.sharing.different_pods and self._is_sharer_announced(service, self._site.speakers),
         )
         return condition_for(service, facts)
 
@@ -356,7 +388,7 @@ class AnnouncedConditions:
         for candidate in self._stores.services.snapshot().values():
             has_same_key = candidate.sharing.key == service.sharing.key
             is_sharer = has_same_key and not addresses.isdisjoint(candidate.recorded.addresses)
-            if is_sharer and evaluate(self._claims(candidate.key), speakers).confirmed:
+            if is_sharer and evaluate(self._claims.of(candidate.key), speakers).confirmed:
                 return True
         return False
 

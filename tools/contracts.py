@@ -17,10 +17,14 @@ from importlinter.domain.imports import ModuleExpression
 
 
 def _with_parts(graph: ImportGraph, expressions: set[ModuleExpression]) -> set[str]:
-    names = {each.expression for each in expressions}
-    return names | {
-        part for name in names & graph.modules if not graph.is_module_squashed(name) for part in graph.find_descendants(name)
-    }
+    """Return the named modules, and all modules in those that are packages of ours."""
+    names = {expression.expression for expression in expressions}
+    modules = set(names)
+    for name in names & graph.modules:
+        is_external = graph.is_module_squashed(name)
+        if not is_external:
+            modules |= graph.find_descendants(name)
+    return modules
 
 
 def pure_files(root: Path) -> set[Path]:

@@ -62,7 +62,10 @@ def render(facts: Facts, node: str, output: str) -> int:
     if failures or (member is not None and not member.is_healthy):
         return EXIT_PROBLEM
     status = services.exit_status(rows)
-    return status if status == EXIT_PROBLEM or (complete and speaker_known) else EXIT_ERROR
+    if status == EXIT_PROBLEM:
+        return status
+    has_read_everything = complete and speaker_known
+    return status if has_read_everything else EXIT_ERROR
 
 
 def _speaker(member: Member | None) -> str:

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from config.model import IPAddress
@@ -45,6 +46,18 @@ class _Rules(NamedTuple):
     """The IPs and ports whose rules lapse sooner without a speaker, because they only avoid a node that has just booted."""
 
 
+@dataclass(slots=True)
+class _Wanted:
+    """What the kernel should have."""
+
+    redirects: Redirects
+    pod_networks: tuple[Network, ...] = ()
+    """The networks of this node's Pods, as last read."""
+    to_delete: AbstractSet[FlowGroup] = frozenset()
+    deleted: AbstractSet[FlowGroup] = frozenset()
+    """Those of `to_delete` that are done."""
+
+
 def _rules_for(redirects: Redirects, pod_networks: tuple[Network, ...]) -> _Rules:
     pairs = redirects.pods.pairs
     return _Rules(redirects.all_backends, redirects.all_own_only, pod_networks, pairs, redirects.all_precautionary)
@@ -67,7 +80,7 @@ class AvoidanceKernel:
         self.on_redirects_loaded: list[Callable[[], None]] = []
         """Called after each update of `redirects_loaded`."""
         self.found_redirects = False
-        """Whether redirects were removed whose content is unknown, as after a crash. Whoever cleans up after them resets it."""
+        """Whether redirects were removed whose content is unknown, as after a crash; until cleaned_up() is called."""
         self.deleting = Job("delete the flows to avoided endpoints", self._delete_flows, environment.changed)
         self.finding_pods = Job("read the routes to this node's Pods", self._find_pods, environment.changed)
         self._changed = environment.changed
@@ -77,24 +90,26 @@ class AvoidanceKernel:
         self._pod_routes = environment.pod_routes
         self._now = asyncio.get_running_loop().time
         self._wake = asyncio.Event()
-        self._redirects = Redirects()
-        self._pod_networks: tuple[Network, ...] = ()
+        self._wanted = _Wanted(Redirects())
         self._pod_networks_loaded: tuple[Network, ...] = ()
-        self._to_delete: AbstractSet[FlowGroup] = frozenset()
-        self._deleted = self._to_delete
 
     def want(self, redirects: Redirects, to_delete: AbstractSet[FlowGroup]) -> None:
         """Request that the redirects be loaded, and then the flows in `to_delete` be deleted from conntrack.
 
         Each group of flows is deleted only once, for as long as it stays in `to_delete`.
         """
-        if redirects is self._redirects and to_delete is self._to_delete:
+        wanted = self._wanted
+        if redirects is wanted.redirects and to_delete is wanted.to_delete:
             return
-        self._redirects = redirects
-        self._to_delete = to_delete
-        self._deleted = self._deleted & to_delete
+        wanted.redirects = redirects
+        wanted.to_delete = to_delete
+        wanted.deleted = wanted.deleted & to_delete
         self._wake.set()
         self.finding_pods.wake.set()
+
+    def cleaned_up(self) -> None:
+        """Record that the flows of the `found_redirects` have been dealt with."""
+        self.found_redirects = False
 
     async def stop(self) -> None:
         """Delete the table. Call it after the tasks have ended."""
@@ -135,9 +150,9 @@ class AvoidanceKernel:
 
     async def _update_redirects(self) -> None:
         """Renew the lease, and load the wanted redirects if their rules differ from the loaded ones."""
-        wanted = self._redirects
+        wanted = self._wanted.redirects
         needs_pod_networks = bool(wanted.all_own_only)
-        pod_networks = self._pod_networks if needs_pod_networks else ()
+        pod_networks = self._wanted.pod_networks if needs_pod_networks else ()
         rules = _rules_for(wanted, pod_networks)
         loaded_rules = _rules_for(self.redirects_loaded, self._pod_networks_loaded)
         table_exists = self._table.renew()
@@ -152,21 +167,21 @@ class AvoidanceKernel:
 
         Redirects for outside clients do not wait for this, because a large routing table takes seconds to read.
         """
-        if not self._redirects.all_own_only:
+        if not self._wanted.redirects.all_own_only:
             return None
         networks = await self._pod_routes.networks()
-        if networks != self._pod_networks:
-            self._pod_networks = networks
+        if networks != self._wanted.pod_networks:
+            self._wanted.pod_networks = networks
             self._wake.set()
         return self._pod_routes.fresh_until
 
     async def _delete_flows(self) -> None:
         """Delete only flows whose redirect is loaded. Otherwise their next packet could go to the same endpoint."""
-        avoided_by_rules = self._to_delete & self.redirects_loaded.all_flows.keys()
-        due = avoided_by_rules - self._deleted
+        avoided_by_rules = self._wanted.to_delete & self.redirects_loaded.all_flows.keys()
+        due = avoided_by_rules - self._wanted.deleted
         if due:
             await self._conntrack.delete_flows(due)
-            self._deleted |= due & self._to_delete
+            self._wanted.deleted |= due & self._wanted.to_delete
 
     async def _keep_updated(self) -> None:
         """Keep the DNAT rules up to date, and renew the timeout after which they would stop matching.
@@ -180,7 +195,7 @@ class AvoidanceKernel:
                 await self._update_redirects()
                 self.update_error = ""
             except OSError as error:
-                if not self.redirects_loaded.still_valid(self._redirects) or not self._table.renew():
+                if not self.redirects_loaded.still_valid(self._wanted.redirects) or not self._table.renew():
                     raise
                 self.update_error = str(error)
             if (self.redirects_loaded, self.update_error) != before:

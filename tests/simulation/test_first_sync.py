@@ -51,7 +51,7 @@ def test_a_slow_first_sync_fails_no_request(recommended, nodes, ports, late_s, f
         node.kube_proxy.first_sync_s = first_sync_s
         node.kube_proxy.own_ports = ports
         if shares_kernel:
-            node.booted_at = -math.inf
+            node.booted_at = -math.inf  # A node in a container has its host's uptime, which shows no boot.
         await asyncio.sleep(late_s + first_sync_s)
         router = cluster.pools["bgp"].router
         controls = Controls(stage)

@@ -51,7 +51,7 @@ class Losses:
             if setup.mode == ON:
                 yield loss, self.by_service[replace(setup, mode=OFF)]
 
-    def assert_only_off_breaks(self) -> None:
+    def assert_breaks_only_without_annotation(self) -> None:
         for on, off in self.pairs():
             assert not on.broken, f"flows broke with the annotation\n{self}"
             assert off.broken, f"the event has moved no flows\n{self}"
