@@ -12,7 +12,7 @@ from pathlib import Path
 from config.problem import as_json
 from config.text import LINE_MAX, sanitize
 from lbctl.documents import UNREADABLE, Document
-from lbctl.documents.trees import metadata_map, reference
+from lbctl.documents.trees import reference
 from lbctl.facts import interruptible
 from lbctl.facts.api import cluster_name
 from lbctl.gitops.repository import read
@@ -193,13 +193,12 @@ def _switch_with_manifests(migration: Plan, options: argparse.Namespace, connect
 
 
 def _next_steps(begun: Unfinished, migration: Plan, documents: Sequence[Document], connection: Mapping[str, str]) -> Block:
-    """Offer no rollback where another tool runs Helm, or where one command would take BGP down."""
+    """Offer no rollback without a revision or a saved file, or where one command would take BGP down."""
     rollback: list[str] = []
     revision = helm.last_of_metallb(documents)
-    is_rendered = "app.kubernetes.io/managed-by" in metadata_map(begun.daemon_set, "labels")
     if revision:
         rollback = [shell_text("{}", helm.rollback_to(revision, connection))]
-    elif not is_rendered:
+    elif Path(applied.saved_file(begun.daemon_set)).exists():
         rollback = applied.rollback(begun.daemon_set, migration.platform, connection)
     if frr.has_frr_k8s_sessions([document.value for document in documents], begun.speakers):
         rollback = []

@@ -22,7 +22,7 @@ Object = Mapping[str, Any]
 LOCAL_IMAGE: Final = "localhost/metallb-py"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _SET_BY_KUBERNETES: Final = (LAST_APPLIED, "deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation")
-_OUR_CLUSTER_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateway-addresses", "status-reader", "reader")
+_OUR_CLUSTER_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateways", "status-reader", "reader")
 _OUR_LOCAL_OBJECTS: Final = ("rolebinding/speaker", "role/speaker", "role/reader", "serviceaccount/status-reader")
 
 
@@ -31,7 +31,7 @@ def switch(
 ) -> Block:
     """Return the commands that replace this DaemonSet's installation. `repository` is set if a registry has the image."""
     kubectl = _kubectl(connection)
-    file = _saved_file(speakers)
+    file = saved_file(speakers)
     folder = _kustomization(install)
     commands: list[str] = []
     if image_command:
@@ -52,19 +52,19 @@ def switch(
         "The webhooks get the failurePolicy Ignore, so they admit resources while the controller is down.",
         f"Afterwards, lbctl status --wait follows the rollout. Keep {file} for the rollback.",
     ]
-    heading = "Switch from MetalLB's manifests, to run in the clone:"
+    heading = "Switch from manifests, to run in the clone:"
     return Block(heading, notes, commands, rollback(speakers, install.platform, connection))
 
 
 def rollback(speakers: Object, platform: Platform, connection: Mapping[str, str]) -> list[str]:
-    """Return the commands that restore the saved objects. Our speakers need their permissions, so those go last."""
+    """Return the commands that restore the saved objects. Our speakers need their Role until the rollout has ended."""
     kubectl = _kubectl(connection)
     delete = shell_text("{} delete --ignore-not-found", kubectl)
     cluster_roles = [f"{DEFAULT_NAMESPACE}:{name}" for name in _OUR_CLUSTER_ROLES]
     commands: list[str] = [
-        shell_text("{} apply -f {}", kubectl, _saved_file(speakers)),
-        shell_text("{} rollout status daemonset/speaker -n {}", kubectl, DEFAULT_NAMESPACE),
+        shell_text("{} apply -f {}", kubectl, saved_file(speakers)),
         shell_text("{} clusterrolebinding,clusterrole {}", delete, cluster_roles),
+        shell_text("{} rollout status daemonset/speaker -n {}", kubectl, DEFAULT_NAMESPACE),
         shell_text("{} -n {} {}", delete, DEFAULT_NAMESPACE, _OUR_LOCAL_OBJECTS),
     ]
     if platform.has_admission_policies:
@@ -90,7 +90,7 @@ def as_manifest(live: Object) -> dict[str, Any]:
     return manifest
 
 
-def _saved_file(speakers: Object) -> str:
+def saved_file(speakers: Object) -> str:
     """Return a name that differs between clusters, and stays the same during the migration."""
     return f"metallb-rollback-{at(speakers, 'metadata.uid', '')[:8]}.yaml"
 

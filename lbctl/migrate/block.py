@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any, Final
 
 from lbctl.documents.trees import at, reference
@@ -32,11 +33,12 @@ class Block:
 
 
 def chained(lines: Sequence[str]) -> Iterator[str]:
-    """Yield the lines, with && between the commands before the first comment."""
-    comments = [index for index, line in enumerate(lines) if line.startswith("#")]
-    last_command = min(comments, default=len(lines)) - 1
-    for index, line in enumerate(lines):
-        yield f"{line} &&" if index < last_command else line
+    """Yield the commands before the first comment, with && between them. Later ones need the user, so they become comments."""
+    commands = list(takewhile(lambda line: not line.startswith("#"), lines))
+    yield from (f"{command} &&" for command in commands[:-1])
+    yield from commands[-1:]
+    for line in lines[len(commands) :]:
+        yield line if line.startswith("#") else f"#   {line}"
 
 
 def image_command(nodes: Sequence[Mapping[str, Any]], connection: Mapping[str, str]) -> list[str]:

@@ -16,6 +16,7 @@ from lbctl.gitops.repository import sources
 from lbctl.migrate.differences import needs_services
 from lbctl.migrate.helm import FLUX_NAMESPACE, RELEASE_NAME, WEBHOOK_SECRET
 from lbctl.migrate.installed import FRR_K8S, NATIVE, components
+from lbctl.migrate.manager import UNREAD_HELM_CHARTS
 from lbctl.options import DEFAULT_NAMESPACE, RETRY_FOR_S
 from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
@@ -46,6 +47,7 @@ HELM_RELEASES: Final = Resource("helm.toolkit.fluxcd.io", "v2", "helmreleases", 
 APPLICATIONS: Final = Resource("argoproj.io", "v1alpha1", "applications", "Application", RawObject)
 HELM_CHARTS: Final = Resource("helm.cattle.io", "v1", "helmcharts", "HelmChart", RawObject)
 _RBAC: Final = "rbac.authorization.k8s.io"
+_ROLE_KIND: Final = Resource(_RBAC, "v1", "roles", "Role", RawObject)
 _ROLES: Final = ("controller", "pod-lister")
 _CLUSTER_ROLES: Final = (f"{DEFAULT_NAMESPACE}:controller", f"{DEFAULT_NAMESPACE}:speaker")
 _CRDS: Final = Resource(
@@ -62,7 +64,7 @@ _WEBHOOKS: Final = Resource(
 _REPLACED: Final[tuple[tuple[Resource[Any], Sequence[str]], ...]] = (
     (_CRDS, [f"{resource_of(name).plural}.{GROUP}" for name in KINDS]),
     (Resource("", "v1", "serviceaccounts", "ServiceAccount", RawObject), ["controller", "speaker", "status-reader"]),
-    (Resource(_RBAC, "v1", "roles", "Role", RawObject), _ROLES),
+    (_ROLE_KIND, _ROLES),
     (Resource(_RBAC, "v1", "rolebindings", "RoleBinding", RawObject), _ROLES),
     (Resource(_RBAC, "v1", "clusterroles", "ClusterRole", RawObject, namespaced=False), _CLUSTER_ROLES),
     (Resource(_RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding", RawObject, namespaced=False), _CLUSTER_ROLES),
@@ -113,7 +115,7 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
                 if component.name != "speaker":
                     continue
                 collected += await _release(reader, workload)
-                collected += await _helm_charts(reader, workload, nodes)
+                collected += await _helm_charts(client, workload, nodes)
                 if component.bgp_mode == FRR_K8S:
                     collected += await reader.list(FRR_CONFIGURATIONS, namespace)
                 if component.bgp_mode != NATIVE and not component.ours:
@@ -122,7 +124,8 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
                     collected += await reader.list(SERVICES, None)
         collected += await reader.list(SECRETS, namespace, optional=True, field_selector=f"metadata.name={WEBHOOK_SECRET}")
         collected += nodes
-        collected += await _pods(client, namespace)
+        collected += await _pods(client, namespace) or await reader.list(PODS, namespace, optional=True)
+        collected += await reader.list(_ROLE_KIND, namespace, optional=True, field_selector="metadata.name=pod-lister")
         collected += await reader.list(NAMESPACES, None)
         collected += await reader.list(EVENTS, None, field_selector="reason=announceFailed")
         collected += await reader.list(ADDRESS_POOLS, namespace, optional=True)
@@ -173,13 +176,15 @@ async def _pods(client: KubeClient, namespace: str) -> Objects:
     return [{"kind": "PodList"}, *pods]
 
 
-async def _helm_charts(reader: _Reader, speakers: Mapping[str, Any], nodes: Objects) -> Objects:
+async def _helm_charts(client: KubeClient, speakers: Mapping[str, Any], nodes: Objects) -> Objects:
     """Return the HelmCharts with the name of the speakers' release. Only k3s and RKE2 are expected to have the kind."""
     name = metadata_map(speakers, "annotations").get(RELEASE_NAME)
     if not name:
         return []
     is_expected = any(re.search(r"\+(k3s|rke2)", at(node, "status.nodeInfo.kubeletVersion", "")) for node in nodes)
-    return await reader.list(HELM_CHARTS, None, optional=not is_expected, field_selector=f"metadata.name={name}")
+    reader = _Reader(client)
+    helm_charts = await reader.list(HELM_CHARTS, None, field_selector=f"metadata.name={name}")
+    return [UNREAD_HELM_CHARTS] if reader.forbidden and is_expected else helm_charts
 
 
 async def _password_secrets(reader: _Reader, resources: Objects) -> Objects:

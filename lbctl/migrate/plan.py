@@ -101,13 +101,14 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
     begun = None
     running = None
     if everything:  # In files, no object has Helm's annotations, or shows who has applied it.
-        begun = unfinished.find(objects)
+        has_metallbs_role = ObjectRef("Role", DEFAULT_NAMESPACE, "pod-lister") in map(reference, objects)
+        begun = unfinished.find(objects, had_metallb=has_metallbs_role or bool(helm.last_of_metallb(documents)))
         running = next(filter(_is_metallbs_speaker, objects), None)
         for release in pending:
             steps += helm.leftover_secret(objects, release)
         steps += manager.outdated_helm_charts(releases)
     if running:
-        steps += _delivery_steps(running, pending, platform, stated)
+        steps += _delivery_steps(running, objects, pending, platform, stated)
     if begun:
         steps.append(begun.step())
 
@@ -145,10 +146,12 @@ def _pod_images(objects: Sequence[Object]) -> platforms.PodImages | None:
     return pods
 
 
-def _delivery_steps(speakers: Object, pending: Sequence[Release], platform: Platform, stated: Stated) -> Iterator[Step]:
+def _delivery_steps(
+    speakers: Object, objects: Sequence[Object], pending: Sequence[Release], platform: Platform, stated: Stated
+) -> Iterator[Step]:
     """Yield what would undo the plan's commands, or keep the image from the nodes."""
     if all(release.tool is Tool.HELM for release in pending):
-        yield from manager.steps(speakers, platform, by_helm=bool(pending))
+        yield from manager.steps(speakers, objects, platform, by_helm=bool(pending))
     has_registry = stated.repository or any(at(release.values, "image.repository", "") for release in pending)
     if platform.distribution.needs_registry and not has_registry:
         text = f"on {platform.distribution}, the nodes can get the new image only from a registry"

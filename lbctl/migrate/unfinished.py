@@ -11,7 +11,7 @@ from lbctl.documents.trees import at, objects_at, reference
 from lbctl.migrate.applied import LOCAL_IMAGE
 from lbctl.migrate.block import Block
 from lbctl.migrate.installed import Component, components
-from lbctl.migrate.steps import Section, Step, step
+from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
 from lbctl.output.shell import shell_text
 
@@ -54,15 +54,17 @@ class Unfinished:
             note = "The updateStrategy is OnDelete, so delete the old speaker Pods, one node at a time."
         else:
             note = "If the rollout does not go on, lbctl doctor says why."
-        return Block("To finish the migration:", [note], commands, rollback)
+        notes = [note] if rollback else [note, f"For the rollback, see {GUIDE}."]
+        return Block("To finish the migration:", notes, commands, rollback)
 
 
-def find(objects: Sequence[Object]) -> Unfinished | None:
-    """Return the unfinished migration among a cluster's objects, if there is one."""
+def find(objects: Sequence[Object], *, had_metallb: bool) -> Unfinished | None:
+    """Return the unfinished migration among a cluster's objects, if any. `had_metallb` says whether MetalLB has left traces."""
     metallbs_nodes = set()
     obstacles = {}
     for pod in objects:
-        if reference(pod).kind != "Pod":
+        has_ended = at(pod, "status.phase", "") in {"Failed", "Succeeded"}  # Kubernetes keeps evicted Pods.
+        if reference(pod).kind != "Pod" or has_ended:
             continue
         node = at(pod, "spec.nodeName", "")
         as_workload = {"kind": "DaemonSet", "spec": {"template": pod}}
@@ -71,9 +73,10 @@ def find(objects: Sequence[Object]) -> Unfinished | None:
                 metallbs_nodes.add(node)
             elif reason := _waits_for(pod):
                 obstacles[node] = reason
+    lacks_image = not _NO_IMAGE.isdisjoint(obstacles.values())
+    is_unfinished = metallbs_nodes or (had_metallb and lacks_image)
     for document in objects:
         for speakers in components([document]):
-            is_unfinished = metallbs_nodes or not _NO_IMAGE.isdisjoint(obstacles.values())
             if speakers.name == "speaker" and not _is_metallbs(speakers) and is_unfinished:
                 return Unfinished(document, speakers, sorted(metallbs_nodes), dict(sorted(obstacles.items())))
     return None

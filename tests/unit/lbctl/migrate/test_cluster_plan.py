@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from lbctl.documents import Document
-from lbctl.migrate import applied, target
+from lbctl.migrate import applied, manager, target
 from lbctl.migrate.block import image_command
 from lbctl.migrate.plan import Stated, plan
 from lbctl.migrate.steps import Section
@@ -110,7 +110,28 @@ def test_a_migration_that_has_begun_is_not_ready(waiting, state, first_command):
 
 
 def test_a_migration_that_has_ended_has_no_steps():
-    assert planned(speakers(OURS), pod("speaker-a", OURS)).steps == []
+    evicted = pod("controller-a", METALLB) | {"status": {"phase": "Failed"}}
+    assert planned(speakers(OURS), pod("speaker-a", OURS), evicted).steps == []
+
+
+def test_a_missing_image_is_a_stalled_migration_only_where_metallb_ran():
+    objects = [speakers(OURS), pod("speaker-a", OURS, waiting="ErrImagePull")]
+    assert not planned(*objects).unfinished
+    assert planned(*objects, resource("rbac.authorization.k8s.io/v1", "Role", "pod-lister")).unfinished
+
+
+def test_helm_charts_that_may_not_be_listed_leave_the_manager_unknown():
+    (step,) = planned(speakers(), manager.UNREAD_HELM_CHARTS).steps
+    assert (step.section, step.name) == (Section.UNKNOWN, "manager")
+
+
+def test_the_rollback_deletes_every_further_binding_of_the_shared_service_accounts():
+    deleted = " ".join(applied.rollback(speakers(), Platform(), {})).replace("rolebinding/", "").split()
+    restored = {document["metadata"]["name"] for document in yaml.safe_load_all(manifest(METALLB)) if "roleRef" in document}
+    files = [*ROOT.glob("manifests/base/*.yaml"), *ROOT.glob("manifests/components/*/*.yaml")]
+    for document in (document for file in files for document in yaml.safe_load_all(file.read_text())):
+        if {"controller", "speaker"} & {subject["name"] for subject in document.get("subjects", ())}:
+            assert document["metadata"]["name"] in {*deleted, *restored}
 
 
 def test_the_manual_has_the_printed_rollback():

@@ -87,10 +87,11 @@ def test_pasting_the_upgrade_does_not_run_the_rollback(planner: Planner) -> None
 
 
 def test_helm_runs_only_if_the_steps_before_it_have_succeeded(planner: Planner) -> None:
-    before_helm, _, _ = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  helm upgrade ")
+    before_helm, _, rest = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  helm upgrade ")
     delivery, orphaning = before_helm.splitlines()[-2:]
     assert re.fullmatch(r"  make deploy .* &&", delivery)
     assert orphaning.endswith("--cascade=orphan &&")
+    assert all(line.startswith("  #") for line in rest.splitlines()[1:])
 
 
 def test_the_other_forms_replace_one_step_and_come_before_it(planner: Planner) -> None:
