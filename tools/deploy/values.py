@@ -123,7 +123,7 @@ def _may_mean_strict_network(name: str, value: object) -> bool:
         return False
     keys = [re.sub(r"[^a-z]", "", key) for key in name.lower().split(".")]
     is_abbreviated = "strict" in keys
-    return is_abbreviated or bool(difflib.get_close_matches("strictnetwork", keys, cutoff=0.75))
+    return is_abbreviated or bool(difflib.get_close_matches("strictnetwork", keys, cutoff=0.85))
 
 
 def _export_command(release: Release, file: Path | str) -> str:

@@ -186,3 +186,8 @@ def test_a_huge_file_is_refused_before_the_cluster_is_asked(capsys):
     values.DEFAULT_FILE.write_text("#" * (2**20 + 1))
     assert main([]) == 2
     assert "at most 1 MiB" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("key", ["hostNetwork", "serviceNetwork"])
+def test_another_network_is_not_taken_for_the_strict_one(key):
+    check_for_missed_strict_network(f"speaker: {{{key}: true}}")
