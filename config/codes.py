@@ -1022,14 +1022,6 @@ _ALL: Final = (
         Symptom.NONE,
     ),
     Code(
-        "LB250",
-        "A node in a strict network passes on packets to closed ports",
-        "kube-proxy has no rule for a packet to a port that no Service has. If the external IP is outside the node's subnets, "
-        "the kernel routes the packet to its gateway, with the client's source IP. A provider may disconnect a node for that.",
-        "Add a blackhole rule for the pool on every node, at each boot: docs/how-to/strict-network.md#closed-ports.",
-        Symptom.NONE,
-    ),
-    Code(
         "LB230",
         "BGP session flaps",
         "The session is up, but was lost at least three times in ten minutes. Each loss can move or break connections.",
