@@ -7,7 +7,7 @@ import os
 import re
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 
 import trustme
@@ -139,6 +139,6 @@ class Traefik:
 
 
 async def _answer(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    await reader.readuntil(b"\r\n\r\n")
-    writer.write(f"HTTP/1.1 200 OK\r\nBackend: {name}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())
-    writer.close()
+    with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):  # A route may wrongly send TLS here.
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(f"HTTP/1.1 200 OK\r\nBackend: {name}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode())

@@ -67,9 +67,13 @@ def machine(monkeypatch):
                 containerd.kill()
 
 
-def node(name):
+def node_document(name):
     info = {"architecture": host_architecture(), "containerRuntimeVersion": "containerd://1"}
-    return nodes.parse({"metadata": {"name": name}, "status": {"nodeInfo": info}})
+    return {"metadata": {"name": name}, "status": {"nodeInfo": info}}
+
+
+def node(name):
+    return nodes.parse(node_document(name))
 
 
 def deliver(destination, code, tag=""):
@@ -125,7 +129,7 @@ def test_a_sudo_that_allows_only_the_import_gets_a_warning(capsys):
 
 
 def test_without_a_terminal_the_missing_password_is_named():
-    script = f"from tools.deploy.ssh import Node, prepare; prepare(['admin@n1'], [{node('n1')!r}], [])"
+    script = f"from tools.deploy import nodes, ssh; ssh.prepare(['admin@n1'], [nodes.parse({node_document('n1')!r})], [])"
     done = subprocess.run(
         [sys.executable, "-c", script], cwd=ROOT, input="", start_new_session=True, capture_output=True, text=True, check=False
     )
