@@ -103,8 +103,9 @@ class EverydaySite(Site):
         return slow
 
     def nodes_of(self, workload: Workload) -> list[str]:
-        """Return the node of each Pod, also of terminating ones."""
-        return [pod["node"] for pod in self.pods(f"{workload.name}-")]
+        """Return the node of each Pod, also of terminating ones. It asks the API server, because pods() lags behind it."""
+        pods = self.user.list("Pod", namespace="default", query=f"labelSelector=app={workload.name}")
+        return [pod["spec"].get("nodeName", "") for pod in pods]
 
     def update(self, workload: Workload, node: str = VICTIM) -> None:
         """Make a rolling update, and wait until the old Pods are gone. A single Pod goes to `node`."""

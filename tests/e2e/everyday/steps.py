@@ -26,7 +26,8 @@ def update_deployment(site: EverydaySite) -> None:
     with site.during(Event.DEPLOYMENT_UPDATE):
         for node in (OTHER, VICTIM):
             site.update(MAIL, node)
-            assert site.nodes_of(MAIL) == [node]
+            nodes = site.nodes_of(MAIL)
+            assert nodes == [node], f"the Pod should have moved to {node}, but there are Pods on {nodes}"
 
 
 def update_daemon_set(site: EverydaySite) -> None:
