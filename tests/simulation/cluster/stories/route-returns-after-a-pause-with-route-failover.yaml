@@ -1,5 +1,4 @@
-about: With route failover, a node pauses soon after another has rebooted. One connection breaks as its route returns.
-fails_with: 'pause: BGP connections break'
+about: With route failover, a node pauses soon after another has rebooted. Its route must not return before its rules are current.
 sequential: true
 seed: 7200209
 layout:

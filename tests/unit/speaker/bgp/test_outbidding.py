@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 from msgspec.structs import replace
 
-from speaker.bgp.advertising.outbidding import FIRST_MED, MAJORITY_STEP, MINORITY_STEP, NO_MED, Bidders, Outbidder
+from speaker.bgp.advertising.outbidding import FIRST_MED, MAJORITY_STEP, MINORITY_STEP, NO_MED, RETURN_WAIT_S, Bidders, Outbidder
 from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH, RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.exabgp import api
@@ -71,6 +71,21 @@ def test_a_majority_outbids_by_more_than_half_of_the_nodes_do(others, step):
     speaker = Speaker(**dict.fromkeys(others, MED))
     speaker.lose("b")
     assert [speaker.med_at(1), speaker.med_at(2)] == [MED - step] * 2
+
+
+@pytest.mark.parametrize(("has_shares", "first_med"), [(True, MED), (False, MED - MAJORITY_STEP)])
+def test_a_node_that_was_outbid_returns_later_only_if_its_rules_must_catch_up(has_shares, first_med):
+    speaker = Speaker(has_shares=has_shares, b=MED, c=MED)
+    speaker.bidders.published["b"] = MED - MAJORITY_STEP
+    assert [speaker.med_at(10), speaker.med_at(10 + RETURN_WAIT_S)] == [first_med, MED - MAJORITY_STEP]
+
+
+def test_a_survivor_that_notices_a_death_after_another_follows_at_once():
+    speaker = Speaker(b=MED, c=MED)
+    speaker.bidders.published["b"] = MED - MAJORITY_STEP
+    speaker.med_at(10)
+    speaker.lose("c", at=10.1)
+    assert speaker.med_at(10.1) == MED - MAJORITY_STEP
 
 
 def test_the_med_never_falls_to_none():
