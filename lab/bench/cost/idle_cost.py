@@ -21,12 +21,11 @@ from typing import Final
 from lab.bench.support import arguments, table
 from lab.bench.support.host_load import HostLoad
 from lab.bench.support.installs import METALLB, Install, add_checkouts_option, installs_of
-from lab.bench.support.pod_memory import working_sets
+from lab.bench.support.pod_memory import pod_sizes
 from lab.cluster import downloads
 from lab.cluster.handle import NAMESPACE, Cluster, running
 from lab.harness import testbed
 from lab.harness.site import apply_manifests
-from lab.observation import process_stats
 from lab.observation.process_stats import CpuMeter
 
 DOWNLOAD: Final = downloads.for_cluster
@@ -88,12 +87,11 @@ def _speakers(clusters: Mapping[str, Cluster], seconds: float) -> dict[str, dict
     percents = {name: mean(meter.percents()) for name, meter in meters.items()}
     columns = {}
     for name, cluster in clusters.items():
-        _, sizes_mib = working_sets(cluster.kubeconfig)
+        _, sizes_mib = pod_sizes(cluster.kubeconfig, "rssBytes")
         columns[name] = {
             "a speaker's share of a core": f"{percents[name]:.2f} %",
-            "the speaker Pod's working set, MiB": f"{sizes_mib['pod_speaker_mib']:.1f}",
-            "the speaker's anonymous memory, MiB": f"{mean(map(process_stats.anonymous_mib, pids[name])):.1f}",
-            "the controller Pod's working set, MiB": f"{sizes_mib['pod_controller_mib']:.1f}",
+            "the speaker Pod's anonymous memory, MiB": f"{sizes_mib['pod_speaker_mib']:.1f}",
+            "the controller Pod's anonymous memory, MiB": f"{sizes_mib['pod_controller_mib']:.1f}",
         }
     return columns
 
