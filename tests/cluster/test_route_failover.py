@@ -37,8 +37,8 @@ APP = "echo"
 EVERY_S = 0.05
 FAST_S = 1.5
 SLOW_S = 4.5
-UDP_S = 3
-"""The manual's limit with direct server return: new flows visit a silent node for as long as it may only be paused."""
+CLIENT_IPS = [f"192.168.20.{host}" for host in range(200, 223)]
+"""UDP is shared out by the client's IP, so a single client would lose all or nothing. Their number is prime, so each asks all."""
 PAUSE_S = 1.5
 OFF_S = 12
 AFTERMATH_S = 5
@@ -72,6 +72,8 @@ class RoutedSite(Site):
         self._router_of = {}
 
     def start(self):
+        for ip in CLIENT_IPS:
+            self.ip(CLIENT, f"address replace {ip}/24 dev eth0")
         self.set_routers([self._router(machine, setup) for machine, setup in self.setups.items()])
         container = workloads.container(APP, answer="{NODE} {started}", pre_stop_s=PRE_STOP_S)
         container |= {"image": product().image, "resources": {"requests": {"cpu": "50m"}}}
@@ -82,6 +84,8 @@ class RoutedSite(Site):
 
     def stop(self):
         self.cluster.kubectl("delete", f"daemonset/{APP}")
+        for ip in CLIENT_IPS:
+            self.ip(CLIENT, f"address delete {ip}/24 dev eth0")
         for number in range(len(self.setups)):
             for prefix in prefixes(number):
                 self.ip(CLIENT, f"route del {prefix}")
@@ -177,7 +181,7 @@ class RoutedSite(Site):
     def measure(self, event, *, lost_s, excused=lambda _: False, only="", timeout_s=1):
         """Count what the body costs. `excused` says which connections may break; the limits are for targets with `only`."""
         with Client(self.topology) as client:
-            client.start(*self.targets, every_s=EVERY_S, limit_s=timeout_s)
+            client.start(*self.targets, every_s=EVERY_S, limit_s=timeout_s, sources=CLIENT_IPS)
             client.wait_until_steady()
             with Connections(self.topology, self.targets, count=18, every_s=0.5, reopen=False, give_up_s=20) as held:
                 held.confirm()
@@ -195,8 +199,7 @@ class RoutedSite(Site):
                     f"{result}, longest wait {held.longest_wait_s(target.name):.1f} s, load {os.getloadavg()[0]:.0f}",
                     flush=True,
                 )
-                limit_s = max(lost_s, UDP_S) if lost_s and Protocol.UDP in target.protocols else lost_s
-                if only in target.name and (lost > limit_s or avoidable):
+                if only in target.name and (lost > lost_s or avoidable):
                     self.failed_limits.append(result)
 
 
