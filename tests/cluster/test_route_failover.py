@@ -38,7 +38,7 @@ EVERY_S = 0.05
 FAST_S = 1.5
 SLOW_S = 4.5
 CLIENT_IPS = [f"192.168.20.{host}" for host in range(200, 223)]
-"""UDP is shared out by the client's IP, so a single client would lose all or nothing. Their number is prime, so each asks all."""
+"""UDP is shared out by the client's IP, so one client would lose all or nothing. A prime number makes each ask all."""
 PAUSE_S = 1.5
 OFF_S = 12
 AFTERMATH_S = 5

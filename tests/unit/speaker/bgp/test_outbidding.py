@@ -6,7 +6,15 @@ from ipaddress import ip_address, ip_network
 import pytest
 from msgspec.structs import replace
 
-from speaker.bgp.advertising.outbidding import FIRST_MED, MAJORITY_STEP, MINORITY_STEP, NO_MED, RETURN_WAIT_S, Bidders, Outbidder
+from speaker.bgp.advertising.outbidding import (
+    FIRST_MED,
+    MAJORITY_STEP,
+    MINORITY_STEP,
+    NO_MED,
+    RETURN_WAIT_S,
+    Bidders,
+    Outbidder,
+)
 from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH, RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.exabgp import api
