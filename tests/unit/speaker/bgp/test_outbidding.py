@@ -88,6 +88,20 @@ def test_a_node_that_was_outbid_returns_later_only_if_its_rules_must_catch_up(ha
     assert [speaker.med_at(10), speaker.med_at(10 + RETURN_WAIT_S)] == [first_med, MED - MAJORITY_STEP]
 
 
+@pytest.mark.parametrize("returned_earlier", [False, True])
+def test_a_node_that_was_cut_off_adopts_at_once_only_the_med_that_it_finds_at_its_return(returned_earlier):
+    speaker = Speaker(b=MED, c=MED)
+    speaker.lose("b")
+    speaker.lose("c")
+    own_med = speaker.med_at(1)
+    join(speaker.peers, "b", "c")
+    speaker.bidders.published.update(b=own_med, c=own_med)
+    if returned_earlier:
+        speaker.med_at(5)
+    speaker.bidders.published["b"] = MED - MAJORITY_STEP
+    assert speaker.med_at(10) == (own_med if returned_earlier else MED - MAJORITY_STEP)
+
+
 def test_a_survivor_that_notices_a_death_after_another_follows_at_once():
     speaker = Speaker(b=MED, c=MED)
     speaker.bidders.published["b"] = MED - MAJORITY_STEP
