@@ -73,6 +73,13 @@ def choose_holders(
     return candidates.nodes, candidates.left_out
 
 
+def is_any_eligible(nodes: list[NodeName], address: IPAddress, inputs: ShareInputs) -> bool:
+    """Return whether one of the nodes may advertise the IP, even if it is not yet ready to hold a share."""
+    candidates = _Candidates(nodes)
+    _require_eligibility(candidates, address, inputs)
+    return bool(candidates.nodes)
+
+
 def _require_eligibility(candidates: _Candidates, address: IPAddress, inputs: ShareInputs) -> None:
     """Keep the nodes that run a speaker, are on this segment, and may advertise the IP."""
     # The nodes that must not advertise a shared IP, because other nodes serve more of its Services.
