@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from lbctl.documents.trees import at, metadata_map, objects_at
 from lbctl.migrate.block import Block
+from lbctl.migrate.steps import GUIDE
 from lbctl.migrate.target import Target
 from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.advice import words_for
@@ -51,6 +52,7 @@ def switch(
         f"If you have patches in a kustomization of your own, base it on {folder}, and apply it in the last line.",
         "The webhooks get the failurePolicy Ignore, so they admit resources while the controller is down.",
         f"Afterwards, lbctl status --wait follows the rollout. Keep {file} for the rollback.",
+        f"The last step is in {GUIDE}#finish-with-manifests.",
     ]
     heading = "Switch from manifests, to run in the clone:"
     return Block(heading, notes, commands, rollback(speakers, install.platform, connection))

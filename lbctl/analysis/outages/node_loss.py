@@ -56,7 +56,7 @@ class NodeLoss:
         """Return the causes for the clients of an Ingress or another route, given the Services of its controller."""
         remedy = _EXPLAIN[ingress.kind]
         if not controllers:
-            return [Cause(limits.UNKNOWN, "it has no IP of this installation", remedy)]
+            return [Cause(limits.UNKNOWN, "it has no IP of this installation, or its controller is down", remedy)]
         causes = []
         for controller in controllers:
             causes += [replace(cause, of_controller=True) for cause in self.of_service(controller)]
