@@ -5,7 +5,7 @@ import math
 import pytest
 
 from speaker.decide.health import BgpRestart, NodeHealth, Restart, peer_id
-from speaker.decide.peer_table import Host, PeerEvent, Routes, Row, SpeakerState, routes_at
+from speaker.decide.peer_table import Host, PeerEvent, PeerTable, Routes, Row, SpeakerState, routes_at
 from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
 from speaker.decide.world import Cluster, Node
 from tests.unit.speaker.bgp.builders import router
@@ -88,6 +88,16 @@ def test_the_last_peer_counts_as_firewalled_once_kubernetes_could_have_noticed_i
     table = a_table(silent="b", ready="b")
     assert (presumed_at(table, 10), table.wake_at) == (set(), KUBERNETES_NOTICES_S)
     assert presumed_at(table, table.wake_at) == {"b"}
+
+
+@pytest.mark.parametrize(("outage", "is_firewalled"), [((0, 100), False), ((70, 100), True)], ids=["from-its-death", "later"])
+def test_time_without_an_api_server_does_not_make_the_last_peer_firewalled(outage, is_firewalled):
+    begins_at, ends_at = outage
+    table = PeerTable("me", lambda: "b", lambda now: min(now, ends_at) if now >= begins_at else -math.inf)
+    join(table, "b")
+    table.handle("b", PeerEvent.DECLARED_DEAD, 0)
+    presumed = [bool(presumed_at(table, now)) for now in (10, KUBERNETES_NOTICES_S, ends_at, ends_at + KUBERNETES_NOTICES_S)]
+    assert presumed == [False, is_firewalled, is_firewalled, True]
 
 
 def test_ready_speakers_that_were_never_joined_count_as_firewalled():
