@@ -324,7 +324,7 @@ LIMITS: Final = (
     Limit("Shutdown, API server", [Disruption.SHUTDOWN], 25, 7, _loses_one_api_server),
     Limit("Dead API server", _PODS_LOST, 74, 1.5, _loses_one_api_server),
     Limit("Dead API server, stateful", _PODS_LOST, 74, 74, lambda cell: _loses_one_api_server(cell) and cell.keeps_lost_pod),
-    Limit("No API server", _PODS_LOST, 2, 2, _waits_for_api, plus_length=True),
+    Limit("No API server", [*_PODS_LOST, Disruption.SHUTDOWN], 2, 2, _waits_for_api, plus_length=True),
     Limit("Early boot, API server", [Disruption.EARLY_BOOT], 45, 45, _returns_with_one_api_server),
     Limit("Early boot, no API server", [Disruption.EARLY_BOOT], 150, 150, _returns_with_api),
     # Links.
