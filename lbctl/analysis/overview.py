@@ -171,7 +171,10 @@ def _daemon_count(facts: Facts, component: str) -> _Count:
         pods = facts.daemons_of(component)
         ready = sum(pod.ready for pod in pods)
         total = len(pods)
-        return _Count(json=f"{ready} of {total} ready", text=f"{ready}/{total} ready", numbers={"total": total, "ready": ready})
+        text = f"{ready}/{total} ready"
+        if silent := sum(pod.ready and pod.node in facts.silent for pod in pods):
+            text += f", but {silent} on a node whose speaker does not answer"
+        return _Count(json=f"{ready} of {total} ready", text=text, numbers={"total": total, "ready": ready})
 
     # The Pods could not be listed, so count the daemons whose /status was read.
     if component == "speaker":

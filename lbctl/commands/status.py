@@ -71,7 +71,7 @@ def _print(state: Overview, *, wide: bool) -> None:
     width = max(map(len, state.rows)) + 1
     print("\n".join(f"{title + ':':{width}}  {text}" for title, text in state.rows.items()))
     summary = "  ".join(state.summary)
-    if state.findings and state.warnings and sys.stdout.isatty():
+    if state.findings and state.warnings:
         summary += f", warnings: {len(state.warnings)}"
     print("\n" + colour_status(format_message(summary)))
     problems = state.findings + state.warnings

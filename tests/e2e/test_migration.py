@@ -88,7 +88,7 @@ def test_documented_migration_keeps_all_ips(tmp_path: Path) -> None:
     page = page.replace("metallb-rollback.yaml", "~/metallb-native.yaml")
     # The page shows kubectl's commands without their output.
     _, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", page))
-    assert len(move) == 8
+    assert len(move) == 9
     old_configuration = Step("kubectl apply -f tests/unit/lbctl/migrate/files/metallb-layer2.yaml", "...")
     same_ips = Step(f'[ "$({ADDRESSES})" = "$before" ]', "")
     run([*before(tmp_path), *move, same_ips, old_configuration, convert], tmp_path, limit_s=500)

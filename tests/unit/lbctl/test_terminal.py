@@ -92,9 +92,17 @@ def test_status_marks_warnings_and_names_the_first_remedy(terminal, lbctl):
     failures = shown.count("\nFAIL   LB")
     warnings = shown.count("\nWARN   LB")
     assert f"problems found: {failures}, warnings: {warnings}\n" in shown, shown
+    assert f"problems found: {failures}, warnings: {warnings}\n" in piped
     assert "\nFAIL   LB055  " in shown
     assert "\nWARN   LB172  " in shown
     assert "7946" in shown
+
+
+def test_status_says_that_a_ready_pod_is_on_a_silent_node(lbctl):
+    _, facts = FAULTS["port 7946 is closed to n3"]
+    assert "does not answer" not in lbctl("status", facts).partition("\n\n")[0]
+    shown = lbctl("status", replace(facts, silent=frozenset({"n3"})))
+    assert "3/3 ready, but 1 on a node whose speaker does not answer" in shown
 
 
 def test_status_has_numbers_beside_its_prose(lbctl):

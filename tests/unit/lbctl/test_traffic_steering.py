@@ -137,7 +137,7 @@ def test_explain_says_where_an_ingress_controllers_connections_are_redirected() 
     report = {"avoided": {"n3": "does not respond"}, "redirected": redirected}
     cluster = facts(n1=report, n2=report, n4={})
     assert list(steering.service_notes("default/ingress", [IP], ["n1"], cluster)) == [
-        "n3 does not respond, so connections to its Pods of shop/web go to other Pods, from this Service's Pods on n1, n2"
+        "for this Service's Pods on n1, n2: n3 does not respond, so connections to its Pods of shop/web go to other Pods"
     ]
     assert not list(steering.service_notes("default/other", [IP], ["n1"], cluster))
 
