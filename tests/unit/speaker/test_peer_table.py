@@ -90,13 +90,13 @@ def test_the_last_peer_counts_as_firewalled_once_kubernetes_could_have_noticed_i
     assert presumed_at(table, table.wake_at) == {"b"}
 
 
-@pytest.mark.parametrize(("outage", "is_firewalled"), [((0, 100), False), ((70, 100), True)], ids=["from-its-death", "later"])
+@pytest.mark.parametrize(("outage", "is_firewalled"), [((0, 100), False), ((70, 100), True), ((50, 55), True)])
 def test_time_without_an_api_server_does_not_make_the_last_peer_firewalled(outage, is_firewalled):
     begins_at, ends_at = outage
     table = PeerTable("me", lambda: "b", lambda now: min(now, ends_at) if now >= begins_at else -math.inf)
     join(table, "b")
     table.handle("b", PeerEvent.DECLARED_DEAD, 0)
-    presumed = [bool(presumed_at(table, now)) for now in (10, KUBERNETES_NOTICES_S, ends_at, ends_at + KUBERNETES_NOTICES_S)]
+    presumed = [bool(presumed_at(table, now)) for now in (10, KUBERNETES_NOTICES_S, 100, 100 + KUBERNETES_NOTICES_S)]
     assert presumed == [False, is_firewalled, is_firewalled, True]
 
 
