@@ -121,9 +121,11 @@ def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_i
     run(script)
 
 
-def test_an_endpoint_slice_reveals_a_reused_ip_where_pings_are_dropped():
+@pytest.mark.parametrize("strict", [False, True], ids=["policy", "strict-network"])
+def test_an_endpoint_slice_reveals_a_reused_ip_without_pings(strict):
     async def script(site):
-        site.server.quirks.ping_policy = "drop"
+        if not strict:
+            site.server.quirks.ping_policy = "drop"
         site.cluster.power_off(site.server)
         await asyncio.sleep(60)
         pooled = site.redirected_connections()
@@ -137,7 +139,20 @@ def test_an_endpoint_slice_reveals_a_reused_ip_where_pings_are_dropped():
         assert site.reached_at_lost_ip() is newcomer
         assert {upstream.send().pod for upstream in pooled} == {newcomer}
 
-    run(script)
+    run(script, replace(LAYOUT, strict_network=strict))
+
+
+def test_a_strict_network_keeps_its_redirects_and_pings_no_pod(monkeypatch):
+    async def script(site):
+        await site.reboot_server()
+        await site.wait_for_api()
+        await site.assert_nothing_fails(30)
+        assert site.reached_at_lost_ip() is not site.lost
+
+    pinged = []
+    monkeypatch.setattr(sockets, "PodPing", lambda _place, address: pinged.append(address))
+    run(script, replace(LAYOUT, strict_network=True))
+    assert pinged == []
 
 
 def test_a_speaker_that_cannot_ping_keeps_no_pod_ip_redirected_and_says_so_once(monkeypatch):

@@ -41,6 +41,20 @@ SendPodPing: TypeAlias = Callable[[IPAddress], PodPing]
 """Pings an address. Raises OSError if no socket can be opened; a missing route is only silence."""
 
 
+class UnsentPing:
+    """A PodPing for a strict network, where a node without its Pod bridge would route a real one on to its gateway."""
+
+    def __init__(self, _address: IPAddress) -> None:
+        pass
+
+    def senders(self) -> list[IPAddress]:
+        """Return nobody, as if a NetworkPolicy had dropped the ping."""
+        return []
+
+    def close(self) -> None:
+        """Do nothing."""
+
+
 class PodPingSocket:
     """A PodPing with a raw socket of its own."""
 
