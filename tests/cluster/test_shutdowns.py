@@ -26,6 +26,12 @@ def redirects(cluster: Cluster) -> int:
     return logs(cluster).count('"cluster_ips_redirected"')
 
 
+def ended_redirects(cluster: Cluster) -> int:
+    """Return redirects() once all have ended. They outlast a node's return, and a further one would not be logged."""
+    wait_for(lambda: logs(cluster).count('"cluster_ips_no_longer_redirected"') == redirects(cluster), "the redirects to end")
+    return redirects(cluster)
+
+
 def test_the_labs_poweroff_lets_a_container_finish_after_its_sigterm(cluster: Cluster) -> None:
     disk = cluster.hosts["n3"].disk
     mount = {"name": "disk", "mountPath": "/disk"}
@@ -47,8 +53,8 @@ def test_the_labs_poweroff_lets_a_container_finish_after_its_sigterm(cluster: Cl
 def test_a_restart_of_k3s_breaks_no_connection(cluster: Cluster) -> None:
     ip = cluster.external_ip("web")
     wait_healthy(cluster)
+    before = ended_redirects(cluster)
     node = owner(cluster, ip)
-    before = redirects(cluster)
     with unbroken_connections(cluster, ip):
         with events.restart_k3s(cluster, node):
             time.sleep(RESTART_S)
@@ -65,7 +71,7 @@ def test_the_shutdown_of_a_k3s_server_is_known_before_its_host_falls_silent(clus
         return time.monotonic()
 
     wait_healthy(cluster)
-    before = redirects(cluster)
+    before = ended_redirects(cluster)
     with ThreadPoolExecutor(1) as thread:
         redirected = thread.submit(first_redirect_at)
         with events.power_off(cluster, "n3", halt_s=HALT_S, embedded_s=K3S_EXITS_S) as silent_since:
