@@ -3,12 +3,10 @@
 import asyncio
 import re
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import Cluster
-from lab.harness.site import Site
 from lab.paths import REPO_ROOT
 from lab.routers import fabric
 from lab.routers.model import Kind, Router
@@ -30,14 +28,16 @@ def follow_the_manual(cluster: Cluster, kind: Kind, *, route_failover: bool = Tr
         create_service(cluster, policy.lower(), "routed", externalTrafficPolicy=policy)
     router = fabric.running(cluster.topology)["r1"]
     if route_failover:
-        wait_for(lambda: _all_send_one_med(cluster), "the MED")
+        wait_for(lambda: _routes_with_med(router, kind) == 2 * len(cluster.nodes), "the MED on all routes")
     wait_for(lambda: [len(hops) for hops in router.kernel().values()] == [len(cluster.nodes)] * 2, "all routes")
     return router
 
 
-def _all_send_one_med(cluster: Cluster) -> bool:
-    with ThreadPoolExecutor(1) as thread:  # The caller may be a coroutine.
-        return thread.submit(Site(cluster.paths).all_send_one_med).result()
+def _routes_with_med(router: Daemon, kind: Kind) -> int:
+    """Ask the router, because a speaker reports its MED a moment before the router has it."""
+    if kind is Kind.FRR:
+        return len(re.findall(r'"metric": ?[1-9]', router.query("show bgp ipv4 unicast json")))
+    return router.query("show route all").count("BGP.med:")
 
 
 async def assert_no_route_changes(cluster: Cluster, router: Daemon, roll_out: Callable[[], object]) -> None:
@@ -46,4 +46,5 @@ async def assert_no_route_changes(cluster: Cluster, router: Daemon, roll_out: Ca
         await asyncio.to_thread(roll_out)
         await asyncio.to_thread(cluster.wait_installed)
         await asyncio.sleep(3)  # The last speaker's End-of-RIB makes the router drop stale routes.
-    assert [change for change in table.changes if sorted(change.hops) != before[change.prefix]] == []
+    changed = [change for change in table.changes if sorted(change.hops) != before[change.prefix]]
+    assert not changed, f"from {before}: {changed}"

@@ -26,8 +26,9 @@ def with_descendants(pid: int) -> list[int]:
     return [pid, *(descendant for child in children for descendant in with_descendants(int(child)))]
 
 
+# BFD comes last. After that case's abrupt end, a BIRD with `bfd on` drops the stopped node's next session once.
 @long
-@pytest.mark.parametrize(("kind", "bfd"), [(Kind.FRR, False), (Kind.FRR, True), (Kind.BIRD, False)])
+@pytest.mark.parametrize(("kind", "bfd"), [(Kind.FRR, False), (Kind.BIRD, False), (Kind.FRR, True)])
 async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster, kind: Kind, *, bfd: bool) -> None:
     router = follow_the_manual(cluster, kind)
     if bfd:
