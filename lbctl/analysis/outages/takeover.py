@@ -6,8 +6,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from msgspec import structs
-
 from config.model import NodeName, ServiceKey
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.limits import Cause
@@ -63,9 +61,6 @@ class Takeovers:
         if loses_api:  # Nobody removes the node's endpoints.
             facts = replace(facts, slices=self._facts.slices)
         world = self._elections.observe(facts)
-        if loses_api and len(world.cluster.members or ()) == 1:
-            # A lone speaker that still sees the other's Pod as ready takes it for firewalled; see peer_table.py.
-            world = structs.replace(world, cluster=structs.replace(world.cluster, may_advertise=frozenset({node})))
         affected = [key for key, announcers in self.now.items() if node in announcers.nodes]
         # Planning all routes again for each node would take quadratic time.
         replanned = {key for key in affected if self._changes_other_routes(key, node, world)}
