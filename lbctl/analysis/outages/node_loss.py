@@ -97,6 +97,9 @@ class NodeLoss:
             if self.node in nodes:
                 yield self._site.outbidding.shorten(self._withdrawals[peer], service.key, peer, after.bgp, features)
         yield features.detection
+        if not after.advertisers <= before.advertisers:
+            name = self._site.services[service.key].metadata.name
+            yield Cause(limits.PATIENT_DETECTION, f"another node waits out a pause before it advertises {name}")
         needs_new_announcer = before.layer2 == self.node or not after.nodes <= before.nodes
         if features.slow_election and needs_new_announcer:
             yield features.slow_election
@@ -113,8 +116,9 @@ class NodeLoss:
         name = self._site.services[service.key].metadata.name
         has_udp_flows = any(port != DNS_PORT for port in service.udp_ports)
         yield self._site.features.detection
-        is_outbid = service.key in self._site.outbidding.services and self._announcers[service.key].layer2 is None
+        is_layer2 = self._announcers[service.key].layer2 is not None
+        is_outbid = service.key in self._site.outbidding.services and not is_layer2
         if service.direct_return and not is_outbid:
             yield Cause(limits.FORWARDED, f"{name} has direct server return")
-        elif has_udp_flows and self._announcers[service.key].layer2 is not None:
+        elif has_udp_flows and (is_outbid or is_layer2):
             yield Cause(limits.FORWARDED, f"{name} has a UDP port")

@@ -30,10 +30,14 @@ class Announcers:
     bgp: NodesByPeer = field(default_factory=dict)
 
     @property
+    def advertisers(self) -> set[str]:
+        """Those that advertise it to any BGP peer."""
+        return {node for nodes in self.bgp.values() for node in nodes}
+
+    @property
     def nodes(self) -> set[str]:
         """Those of both protocols."""
-        nodes = {node for advertisers in self.bgp.values() for node in advertisers}
-        return nodes if self.layer2 is None else nodes | {self.layer2}
+        return self.advertisers if self.layer2 is None else self.advertisers | {self.layer2}
 
 
 class Takeovers:

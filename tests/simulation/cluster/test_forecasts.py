@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.cluster.forecasts import compare
 from tests.support.marks import long
 
-QUICK = (0, 2, 8, 31, 1033)
+QUICK = (0, 2, 8, 31, 1033, 1094, 1199)
 LONG = [pytest.param(seed, marks=long) for seed in range(1000, 1200) if seed not in QUICK]
 
 
