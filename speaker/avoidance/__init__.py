@@ -11,7 +11,7 @@ each kind of IP that clients connect to. Two of them follow *fast failover* (spe
 dead node's Pods not ready through the API server.
 
     which nodes to avoid        node_conditions.py, reboots.py, reboot_stages.py
-    when a redirect ends        lost_endpoints.py, redirect_expiry.py, old_ip_pings.py
+    when a redirect ends        lost_endpoints.py, redirect_expiry.py, old_ip_pings.py, pod_bridges.py
     redirects of external IPs   external_ips.py, service_redirects.py, remaining_endpoints.py
     redirects of cluster IPs    cluster_ips.py, source_nat.py
     redirects of Pod IPs        pod_ips.py, pod_clients.py, relevant_services.py, replacement_pods.py, endpoint_index.py

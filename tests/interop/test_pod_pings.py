@@ -12,13 +12,14 @@ import pytest
 
 from lab.network.setns import inside
 from lab.waiting import wait_for
-from speaker.health.pod_network.sockets import PodPingSocket
+from speaker.health.pod_network.sockets import PodPingSocket, ping_one_hop
 from tests.support.networks.hosts import ip, namespaces, nft, sysctl
 
 pytestmark = pytest.mark.needs("root", "nft")
 
 POD = {4: "198.18.2.7", 6: "2001:db8:198:2::7"}
 TUNNEL = {4: "198.18.2.0", 6: "2001:db8:198:2::100"}
+BRIDGE = {4: "198.18.2.1", 6: "2001:db8:198:2::1"}
 ROUTER = {4: "203.0.113.1", 6: "2001:db8:113::1"}
 
 
@@ -83,3 +84,15 @@ def test_a_missing_route_is_silence(site: Site, version: int) -> None:
     ip(site.node, "link delete tunnel; link delete uplink")
     with inside(site.node), closing(PodPingSocket(ip_address(POD[version]))) as ping:
         assert ping.senders() == []
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_ping_of_one_hop_reaches_a_bridge_through_the_tunnel_but_is_not_routed_on(site: Site, version: int) -> None:
+    def senders_for(address: str) -> list[str]:
+        with inside(site.node):
+            ping = ping_one_hop(ip_address(address))
+        with closing(ping):
+            return [str(sender) for sender in wait_for(ping.senders, "a reply or an error")]
+
+    assert senders_for(BRIDGE[version]) == [BRIDGE[version]]
+    assert senders_for(POD[version]) == [TUNNEL[version]]

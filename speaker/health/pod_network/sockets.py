@@ -20,6 +20,9 @@ _FAMILY: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _ICMP: Final = {4: socket.IPPROTO_ICMP, 6: socket.IPPROTO_ICMPV6}
 _RECEIVE_ERRORS: Final = {4: (socket.IPPROTO_IP, 11), 6: (socket.IPPROTO_IPV6, 25)}
 """IP_RECVERR and IPV6_RECVERR."""
+_TTL: Final = {4: (socket.IPPROTO_IP, socket.IP_TTL), 6: (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS)}
+_DEFAULT_TTL: Final = -1
+"""It leaves the choice to the kernel."""
 _OFFENDER: Final = {4: slice(20, 24), 6: slice(24, 40)}
 """The sender of an error, in the sockaddr that follows `struct sock_extended_err`. It is zero for a local error."""
 _CONTROL_BYTES: Final = 256
@@ -41,24 +44,10 @@ SendPodPing: TypeAlias = Callable[[IPAddress], PodPing]
 """Pings an address. Raises OSError if no socket can be opened; a missing route is only silence."""
 
 
-class UnsentPing:
-    """A PodPing for a strict network, where a node without its Pod bridge would route a real one on to its gateway."""
-
-    def __init__(self, _address: IPAddress) -> None:
-        pass
-
-    def senders(self) -> list[IPAddress]:
-        """Return nobody, as if a NetworkPolicy had dropped the ping."""
-        return []
-
-    def close(self) -> None:
-        """Do nothing."""
-
-
 class PodPingSocket:
     """A PodPing with a raw socket of its own."""
 
-    def __init__(self, address: IPAddress) -> None:
+    def __init__(self, address: IPAddress, *, ttl: int = _DEFAULT_TTL) -> None:
         self._address = address
         self._version = address.version
         self._socket = socket.socket(_FAMILY[self._version], socket.SOCK_RAW | socket.SOCK_NONBLOCK, _ICMP[self._version])
@@ -67,6 +56,7 @@ class PodPingSocket:
         with suppress(OSError):
             self._socket.connect((str(address), 0))
             self._socket.setsockopt(*_RECEIVE_ERRORS[self._version], 1)
+            self._socket.setsockopt(*_TTL[self._version], ttl)
             self._socket.send(echo_request(self._version, identifier))
 
     def senders(self) -> list[IPAddress]:
@@ -95,3 +85,8 @@ class PodPingSocket:
     def close(self) -> None:
         """Close the socket."""
         self._socket.close()
+
+
+def ping_one_hop(address: IPAddress) -> PodPing:
+    """Ping an address so that no host routes the ping on. A tunnel counts as one hop."""
+    return PodPingSocket(address, ttl=1)

@@ -89,6 +89,7 @@ class SpeakerContainer:
             steering_probes=partial(sockets.SteeringPort, place),
             host_probes=partial(sockets.HostPings, place),
             ping_pod=partial(sockets.PodPing, place),
+            ping_bridge=partial(sockets.BridgePing, place),
             programs=sidecar,
             programs_can_bind_to_device=lambda: True,
             router_probes=sidecar.connect,
