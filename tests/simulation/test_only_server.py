@@ -168,6 +168,20 @@ def test_a_paused_node_without_a_speaker_gets_its_clients_back(layout):
     run(script, replace(layout, control_plane=()))
 
 
+def test_redirected_connections_keep_their_grace_period_after_a_pause_without_pings():
+    async def script(site):
+        site.stage.world.spawn(site.stage.play(story.Pause(node="n1", seconds=6)))
+        await asyncio.sleep(2.5)
+        pooled = site.redirected_connections()
+        replacements = [upstream.send().pod for upstream in pooled]
+        assert await site.stage.world.until(lambda: site.reached_at_lost_ip() is site.lost, 5)
+        await asyncio.sleep(1.5)
+        assert replacements
+        assert [upstream.send().pod for upstream in pooled] == replacements
+
+    run(script, replace(STRICT, control_plane=(), pod_cidr_unused=True))
+
+
 def test_a_speaker_that_cannot_ping_keeps_no_pod_ip_redirected_and_says_so_once(monkeypatch):
     def refuse(*_):
         raise PermissionError("Operation not permitted")
