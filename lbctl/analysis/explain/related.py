@@ -120,18 +120,18 @@ def _standing_warnings(explanation: Explanation, facts: Facts) -> Iterator[Step]
 
 def _related(explanation: Explanation, facts: Facts) -> Iterator[Cause]:
     failures = {finding.code for finding in explanation.findings}
-    known = failures | {warning.code for warning in explanation.warnings}
+    warned = {warning.code for warning in explanation.warnings}
     announcing = announcers(explanation.service, facts).nodes
     suspects = _suspects(explanation, facts)
     shown = Counter[str]()
     for finding in _doctors_findings(facts):
-        if finding.code in known or shown[finding.code] >= SHOWN_MAX:
+        if finding.code in failures or shown[finding.code] >= SHOWN_MAX:
             continue
         explains_missing_speaker = finding.explains(Symptom.SPEAKER_MISSING) and _concerns(finding, suspects)
         leads_to_failure = not failures.isdisjoint(CODES[finding.code].leads_to)
         if explains_missing_speaker or leads_to_failure:
             label = Label.GUESS if finding.code == "LB055" else Label.CAUSE
-        elif finding.nodes & announcing or _puts_at_risk(finding, explanation):
+        elif finding.code not in warned and (finding.nodes & announcing or _puts_at_risk(finding, explanation)):
             label = Label.WARNING
         else:
             continue
