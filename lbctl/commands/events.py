@@ -80,8 +80,6 @@ def run(options: argparse.Namespace) -> int:
     def show(facts: Facts) -> int:
         if options.service:
             return render(facts, service_key(options.service, options.namespace or "default"), options.output)
-        if only_namespace == facts.lb_namespace:  # Scripts name the installation that way, and expect all its Events.
-            return render(facts, "", options.output)
         return render(facts, "", options.output, only_namespace)
 
     options.namespace = namespace_of(options)

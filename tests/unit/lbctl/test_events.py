@@ -35,7 +35,7 @@ from tests.support.lbctl.clusters import a_cluster, a_service, assigned, took_ov
         "a later one",
         "another address",
         "another node",
-        "an older speaker",
+        "no report",
     ],
 )
 def test_move_includes_reported_outage(status: dict[str, Any], outage_s: float | None) -> None:
@@ -98,7 +98,7 @@ def test_a_terminal_shows_ages_and_a_pipe_times(age_s, terminal, output, shown, 
         ("-n shop", {"shop"}),
         ("-n shop -A", {"default", "shop"}),
         ("-n hop", set()),
-        ("-n metallb-system", {"default", "shop"}),
+        ("-n metallb-system", set()),
     ],
 )
 def test_a_given_namespace_selects_its_events(flags, namespaces, capsys, monkeypatch):
