@@ -45,7 +45,6 @@ def _decision(decision: Decision) -> AllocationStatus:
         pool=None if pool is None else sanitize(pool),
         reason=decision.reason.value,
         detail=sanitize(decision.detail, MESSAGE_MAX),
-        warning=decision.warning,
         warnings={reason.value: text for reason, text in decision.warnings},
     )
 

@@ -36,8 +36,6 @@ REMOVED: Final = "(removed)"
 SECRET_FIELD: Final = re.compile(r"passw|secret|token|credential|private", re.IGNORECASE)
 KEPT_ANNOTATIONS: Final = re.compile(r"(^|[./])metallb|^service\.kubernetes\.io/|^lb\.")
 """Prefixes of annotations about load balancing."""
-EXABGP_PASSWORD: Final = re.compile(r"^.*md5-password.*$", re.MULTILINE)
-"""Older speakers pass on ExaBGP's errors, which quote its configuration."""
 LOG_LINES: Final = 5_000
 PODS_MAX: Final = 50
 
@@ -72,15 +70,6 @@ def redacted_arguments(arguments: Sequence[str]) -> Iterator[str]:
         value_follows = secret and not equals
 
 
-def without_quoted_passwords(value: Any) -> Any:
-    """Return JSON data or text without the lines that quote ExaBGP's password setting."""
-    if isinstance(value, Mapping):
-        return {key: without_quoted_passwords(member) for key, member in value.items()}
-    if isinstance(value, (list, tuple)):
-        return [without_quoted_passwords(member) for member in value]
-    return EXABGP_PASSWORD.sub(REMOVED, value) if isinstance(value, str) else value
-
-
 def without_annotations(document: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return an object without foreign annotations, which may contain anything; kubectl's contains the whole object again."""
     metadata = dict(document.get("metadata") or {})
@@ -94,13 +83,11 @@ def files(facts: Facts, logs: Mapping[str, str]) -> dict[str, str]:
     """Return the files of the archive by name, without secrets."""
     content = {}
     for name, data in _json_data(facts).items():
-        safe = without_quoted_passwords(msgspec.to_builtins(data))
-        content[f"{name}.json"] = json.dumps(safe, indent=1)
-    texts = {f"logs/{name}.log": text for name, text in logs.items()}
-    texts["status.txt"] = _printed(lambda: status.render(facts, "wide"))
-    texts["doctor.txt"] = _printed(lambda: doctor.render(facts, "wide", before=False))
-    for name, text in texts.items():
-        content[name] = without_quoted_passwords(text)
+        content[f"{name}.json"] = json.dumps(msgspec.to_builtins(data), indent=1)
+    for name, text in logs.items():
+        content[f"logs/{name}.log"] = text
+    content["status.txt"] = _printed(lambda: status.render(facts, "wide"))
+    content["doctor.txt"] = _printed(lambda: doctor.render(facts, "wide", before=False))
     return content
 
 

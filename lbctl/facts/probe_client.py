@@ -15,7 +15,7 @@ from lbctl.facts.daemons import TOKEN_LIFETIME_S, ServiceAccount, token_error
 from lbctl.facts.model import Daemon, Facts
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
-from metallb_py.kube.errors import Forbidden, KubeError, NotFound
+from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.status.speaker import SpeakerStatus
 
 PROBER: Final = ServiceAccount(
@@ -65,8 +65,6 @@ async def probe(
         response = await send(json.dumps(body).encode())
         answers = json.loads(response)["answers"]
         return [answer for _, answer in zip(targets, answers, strict=True)]  # Raises ValueError unless each has an answer.
-    except NotFound:
-        return f"test from node {node} failed: its speaker is too old for reachability tests"
     except Forbidden:
         return f"test from node {node} failed: no permission to port-forward, or ServiceAccount {PROBER.name} may not POST /ask"
     except (*sockets.FAILURES, LookupError, TypeError) as error:

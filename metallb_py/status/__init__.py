@@ -1,5 +1,5 @@
 """The types of /status, which the daemons fill and lbctl decodes. Start at speaker.py or controller.py.
 
-A field's name is its JSON key, and lbctl of other releases reads it: add fields, but rename none. A new field needs a default,
-which stands for what older daemons would report. Reasons and states are strings, because a newer daemon may know more of them.
+A field's name is its JSON key, and during an upgrade lbctl and the daemons differ in their release. So rename no field, and
+give a new one a default. Reasons and states are strings, because a newer daemon may know more of them.
 """

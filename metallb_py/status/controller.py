@@ -36,8 +36,6 @@ class AllocationStatus(Struct, kw_only=True):
     pool: str | None
     reason: str
     detail: str
-    warning: str = ""
-    """All warnings as one text."""
     warnings: Mapping[str, str] = {}
     """The warnings by reason."""
 

@@ -77,7 +77,7 @@ def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
 def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Finding | None:
     """Return the speaker's own reason, if it announces the Service without this IP."""
     plan = facts.speaker(node).plan
-    if plan is None or plan.owned is None or str(address) in plan.owned:
+    if plan is None or str(address) in plan.owned:
         return None
     report = plan.services.get(key)
     if report is None or not report.announcing:

@@ -15,14 +15,14 @@ Interfaces = Mapping[str, InterfaceStatus]
 
 
 def of_node(node: str, facts: Facts) -> Interfaces:
-    """Return a node's interfaces by name; older speakers report none."""
+    """Return a node's interfaces by name; none if its speaker has not responded."""
     return facts.speaker(node).interfaces or {}
 
 
 def announcing(node: str, address: str, facts: Facts) -> Interfaces:
     """Return the interfaces on which a node announces an IP."""
     plan = facts.speaker(node).plan
-    if plan is None or plan.owned is None:
+    if plan is None:
         return {}
     names = plan.owned.get(address, ())
     return {name: link for name, link in of_node(node, facts).items() if name in names}

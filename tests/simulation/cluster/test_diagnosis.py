@@ -2,8 +2,12 @@
 
 import pytest
 
+from lbctl.facts.statuses import decode
+from tests.support.lbctl.sites import SiteBuilder
+from tests.support.simulated_cluster import diagnosis
 from tests.support.simulated_cluster.run import run_script, run_story
 from tests.support.simulated_cluster.story import Ip, Layout, RemoveNode, Story
+from tests.support.status_documents import as_document
 
 
 def poison_the_neighbor_cache(stage):
@@ -54,3 +58,27 @@ def test_doctor_reports_a_service_whose_last_serving_node_was_removed(mode, web_
     layout = Layout(nodes=3, recommended=False, ips=(ip,), web_on=web_on, second_network=("n2", "n3"))
     removal = Story(seed=0, layout=layout, events=(RemoveNode(node="n3"),), sequential=True)
     assert not run_story(removal).findings
+
+
+def differences(built, real, path=""):
+    """Yield the fields that a real document lacks, or for which it has a value where the built one has none."""
+    for key, value in built.items():
+        if key not in real or (value is None and real[key] is not None):
+            yield f"{path}{key}"
+        elif isinstance(value, dict):
+            yield from differences(value, real[key], f"{path}{key}.")
+
+
+def test_the_unit_tests_of_lbctl_start_from_the_status_of_a_real_speaker():
+    documents = []
+
+    async def script(stage):
+        documents.extend(diagnosis.snapshot(stage.cluster).status_documents)
+
+    ip = Ip(host=70, mode="layer2", policy="Cluster", workloads=("dns",))
+    run_script(Layout(nodes=3, recommended=True, ips=(ip,)), script)
+    real = documents[0]
+    built = SiteBuilder().statuses["n1"]
+    with_defaults = as_document(decode(built).status)
+    assert built.keys() == real.keys()
+    assert {*differences(built, real), *differences(with_defaults, real)} == set()

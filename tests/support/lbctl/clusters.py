@@ -125,7 +125,7 @@ def everywhere(text: str) -> Facts:
     )  # fmt: skip
     peer = an_object("BGPPeer", text, spec={"peerAddress": text, "peerPort": text, "peerASN": text})
     state = an_object("ConfigurationState", "controller", status={"result": "Invalid", "errorSummary": text})
-    said = controller(detail=text, warning=text, pool=text), speaker("n1", detail=text, reason=text)
+    said = controller(detail=text, warnings={text: text}, pool=text), speaker("n1", detail=text, reason=text)
     session = DOWN | {"cause": text, "address": text}
     pod = a_pod("speaker", "n2", arguments=(text, f"--lb-class{text}"))
     documents = [

@@ -63,7 +63,12 @@ def cluster_with(
 
 
 FAULTS: dict[str, tuple[str, Facts]] = {
-    "IPVS without strictARP": ("LB060", cluster_with(proxy={"mode": "ipvs", "ipvs": {"strictARP": False}})),
+    "IPVS without strictARP": (
+        "LB060",
+        cluster_with(
+            proxy={"mode": "ipvs", "ipvs": {"strictARP": False}}, statuses=(speaker("n2") | {"strict_arp_off": True},)
+        ),
+    ),
     "port 7946 is taken": ("LB061", cluster_with(a_foreign_pod("docker/swarm", 7946), a_pod("controller", "n1"))),
     "Calico speaks BGP too": (
         "LB061",

@@ -13,7 +13,7 @@ from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor, explain, members, status
 from lbctl.facts.api import parse_daemon
 from lbctl.facts.model import Facts
-from tests.support.lbctl.clusters import a_node, a_pod, an_object, announced
+from tests.support.lbctl.clusters import ADDRESS, a_node, a_pod, an_object, announced
 from tests.support.lbctl.statuses import speaker
 from tests.unit.lbctl.faults import FAULTS, cluster_with, view
 from tests.unit.lbctl.situations import ETH
@@ -22,7 +22,10 @@ Object = dict[str, Any]
 SILENT = {"type": "Ready", "status": "Unknown", "message": "Kubelet stopped posting node status."}
 NO_CNI = {"type": "Ready", "status": "False", "message": "cni plugin not initialized"}
 READY = {"type": "Ready", "status": "True"}
-MAJORITY = tuple(speaker(name, announcing=name == "n1", winner="n1") | view("alive", "alive", "dead") for name in ("n1", "n2"))
+MAJORITY = tuple(
+    speaker(name, announcing=name == "n1", winner="n1", addresses=[ADDRESS]) | view("alive", "alive", "dead")
+    for name in ("n1", "n2")
+)
 
 
 def nodes(condition: Object = READY, address: str = "192.0.2.103", kind: str = "InternalIP") -> list[Object]:
@@ -40,7 +43,7 @@ def pods(third: Object) -> list[Object]:
 def alone(gossip: Object | None = None, **more: Any) -> Object:
     """The /status of n3, which has lost the others and announces the IP too."""
     own = view("dead", "dead", "alive")["gossip"] | {"address": "192.0.2.103"} | (gossip or {})
-    return speaker("n3", announcing=True, winner="n3") | {"gossip": own} | more
+    return speaker("n3", announcing=True, winner="n3", addresses=[ADDRESS]) | {"gossip": own} | more
 
 
 def unbound(errno: str, text: str) -> Object:

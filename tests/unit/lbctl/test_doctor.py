@@ -14,6 +14,7 @@ from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Event, Facts
 from metallb_py.kube.resources import PODS
 from tests.support.lbctl.clusters import (
+    ADDRESS,
     HOME,
     a_cluster,
     a_service,
@@ -44,7 +45,7 @@ def test_nothing_is_found_in_a_healthy_cluster(capsys: pytest.CaptureFixture[str
     said = capsys.readouterr().out
     assert "FAIL" not in said
     assert "UNKNOWN" not in said
-    up = bgp("n1", UP) | speaker("n1", announcing=True, winner="n1") | view("alive", "alive", "alive")
+    up = bgp("n1", UP) | speaker("n1", announcing=True, winner="n1", addresses=[ADDRESS]) | view("alive", "alive", "alive")
     assert doctor.render(cluster_with(statuses=(up,)), "text", before=False) == 0
 
 

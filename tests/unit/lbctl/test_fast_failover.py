@@ -11,7 +11,7 @@ from tests.support.lbctl.clusters import a_cluster, a_pod
 from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
 
 READY = {"permitted": True, "unanswered": []}
-OFF, DOWN, OLDER, NO_MEMBERLIST = "off", "down", "older release", None
+OFF, DOWN, UNREAD, NO_MEMBERLIST = "off", "down", "unread", None
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ OFF, DOWN, OLDER, NO_MEMBERLIST = "off", "down", "older release", None
         ([READY] * 3, "OK", ""),
         ([READY] * 4 + [OFF], "OK", ""),
         ([OFF] * 3, "SKIP", ""),
-        ([READY, READY, OLDER], "UNKNOWN", ""),
+        ([READY, READY, UNREAD], "UNKNOWN", ""),
         ([READY, READY, READY | {"permitted": None}], "UNKNOWN", ""),
         ([READY, READY, READY | {"unanswered": None}], "UNKNOWN", ""),
         ([READY, READY, READY | {"unanswered": ["n1"]}], "WARN", "LB083 from n3 to n1"),
@@ -37,7 +37,7 @@ def test_each_obstacle_is_named(speakers: list[Any], status: str, warning: str) 
         node, flag = f"n{number}", f"--fast-failover={one != OFF}"
         pods.append(a_pod("speaker", node, ready=one != DOWN, arguments=(flag,)))
         if one != DOWN:
-            report = {} if one == OLDER else {"fast_failover": None if one == OFF else one}
+            report = {} if one == UNREAD else {"fast_failover": None if one == OFF else one}
             statuses.append({"component": "speaker", "node": node, **report})
     (result,) = (one for one in run_checks(a_cluster(*pods, statuses=tuple(statuses))) if one.claim == "fast failover can act")
     code, _, text = warning.partition(" ")

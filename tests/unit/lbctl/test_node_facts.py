@@ -109,7 +109,6 @@ def test_a_node_that_does_not_forward_is_told_why(capsys):
 
 HARMLESS = {
     "no bridge": owner(**node_status()),
-    "an older speaker": owner(interfaces={"eth0": ETH}),
     "too many routes": owner(interfaces={"eth0": ETH}, routing=None),
     "a bridge without br_netfilter": owner(**node_status(links=BRIDGE | {"eth0": {"kind": "bridge"}})),
     "a bridge, and a CNI with a tunnel": owner(**node_status({PODS: "flannel.1"}, BRIDGE)),

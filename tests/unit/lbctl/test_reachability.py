@@ -70,7 +70,7 @@ def test_an_announcement_from_outside_the_subnet_is_a_warning(documents: Any, wa
     ids=["just now", "long ago", "in a handover"],
 )
 def test_a_conflict_that_a_speaker_has_seen_is_a_finding(claim: Object, expected: Any, capsys: Capture) -> None:
-    owner = speaker("n1", announcing=True, winner="n1") | view("alive", "alive", "alive")
+    owner = speaker("n1", announcing=True, winner="n1", addresses=[ADDRESS]) | view("alive", "alive", "alive")
     seen = {"mac": "02:00:00:00:00:99", "interface": "eth0", "speaker": None, "seconds_ago": 3.0, "foreign": True} | claim
     owner["plan"]["conflicts"] = {ADDRESS: [seen], "192.0.2.11": [seen | {"foreign": True}]}
     facts = cluster_with(statuses=(owner,))

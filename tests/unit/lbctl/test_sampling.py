@@ -19,12 +19,11 @@ TWO = pods("IPv4", "n1", "n2")
 @pytest.fixture
 def run(capsys):
     def explained(facts, counts, *tried):
-        """Return doctor's result and explain's. Without `counts`, the speaker is one of 0.13."""
+        """Return doctor's result and explain's."""
         planned = plan(facts, NODES)
         ((node, (probe,)),) = planned.probes.items()
         answer = from_node("accepted", "n1")
-        if counts:
-            answer["connection"]["counts"] = counts
+        answer["connection"]["counts"] = counts
         probed = conclude(facts, facts, [(node, probe, answer)], planned.left_out)
         key = probe.service
         untried = {key: untried_connections(probed.result)}
@@ -64,7 +63,6 @@ def test_losses_that_the_probing_node_may_cause_are_named_as_doubtful(run):
 @pytest.mark.parametrize(
     ("documents", "counts", "reason"),
     [
-        ([TWO], None, "too few connections"),
         ([pods("IPv4", *["n1"] * 11)], {"accepted": 64}, "too few connections"),
         ([TWO, a_service(sessionAffinity="ClientIP")], {"accepted": 8}, "sessionAffinity"),
     ],
@@ -84,5 +82,5 @@ def test_a_sample_is_not_checked_and_no_warning(run, documents, counts, reason):
     ],
 )
 def test_a_port_passes_only_if_each_pod_accepts_on_its_ip(run, second, state):
-    _, explained = run(owner(TWO), None, OPEN, replace(second, pod="web-n2"))
+    _, explained = run(owner(TWO), {"accepted": 8}, OPEN, replace(second, pod="web-n2"))
     assert explained["hops"]["port 80/TCP"]["state"] == state

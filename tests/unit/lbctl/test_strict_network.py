@@ -77,7 +77,7 @@ def test_doctor_names_the_pool_and_the_nodes_that_pass_on_packets_to_closed_port
         pytest.param({"blackholes": ["10.2.0.0/17", "::/0"]}, "WARN", id="rules for other IPs"),
         pytest.param({"routes": {"10.1.0.0/16": "eth0"}}, "OK", id="no gateway"),
         pytest.param({"links": {"kube-ipvs0": {}}}, "OK", id="IPVS"),
-        pytest.param({"blackholes": None}, "UNKNOWN", id="older speakers"),
+        pytest.param({"blackholes": None}, "UNKNOWN", id="an unreadable survey"),
     ],
 )
 def test_closed_ports_are_judged_by_each_nodes_routing(routing, status):

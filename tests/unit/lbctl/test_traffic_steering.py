@@ -115,10 +115,6 @@ def test_without_shares_the_obstacle_is_named() -> None:
     assert share_notes({"direct_server_return": report}) == ["n1 serves all connections: it is Cluster"]
 
 
-def test_an_older_speaker_reports_no_shares() -> None:
-    assert share_notes({}) == []
-
-
 def test_explain_shows_steering_of_the_owner() -> None:
     report = {"avoided": {"n3": "does not respond"}, "skipped": {"a/b": "it has sessionAffinity"}, "forwarded": {IP: {"n2": 7}}}
     skipped, forwarded = steering.service_notes("a/b", [IP], ["n1"], facts(n1=report, n2=report))
