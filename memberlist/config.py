@@ -45,8 +45,7 @@ class Config:
     safeguards: wait for slow and restarting members, and verify deaths (safeguards.py). The detection times below then hold
     for hosts that are silent.
     grants_patience: use no profile faster than `patient` while a living member asks for that (Agent.be_patient).
-    report_impairments: report a lack of CPU (lag.py), and locate packet loss with extra pings (loss_survey.py).
-    report_lost_pings: report each lost ping, and leave it to the application to locate the loss. No extra pings are sent then.
+    report_impairments: report a lack of CPU (lag.py), and each lost ping. It is left to the application to locate the loss.
     """
 
     name: str
@@ -88,7 +87,6 @@ class Config:
     safeguards: bool = False
     grants_patience: bool = False
     report_impairments: bool = False
-    report_lost_pings: bool = False
 
     def __post_init__(self) -> None:
         _check_names_and_addresses(self)

@@ -36,7 +36,7 @@ def metallb_key(secret: bytes) -> bytes:
 def metallb_keyring(secret: bytes) -> Keyring:
     """Return a keyring for all MetalLB versions. Since 0.16.2 the key is the SHA-256 of the secret.
 
-    The older key is primary, because early releases of this package only have that one.
+    The key of 0.16.1 is primary. It cannot change, because members of this package talk to each other with it.
     """
     return Keyring(metallb_key(secret), (hashlib.sha256(secret).digest(),), per_member=True)
 

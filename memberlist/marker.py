@@ -1,9 +1,8 @@
 """The metadata prefix that identifies a member of this package and its profile, such as `mlpy1 subsecond;`.
 
 Go members forward metadata without reading it. While a member without the marker ("foreign") is alive, no profile faster than
-`balanced` is used. Members that accept all keys of a mixed-key cluster add `any key;`, which older versions of this package
-treat as metadata. A member that asks all others for patience names ASKS_PATIENCE instead of its profile, which older versions
-take for an unknown profile. The marker is not authenticated beyond the shared key.
+`balanced` is used. Members that accept all keys of a mixed-key cluster add `any key;`. A member that asks all others for
+patience names ASKS_PATIENCE instead of its profile. The marker is not authenticated beyond the shared key.
 """
 
 from __future__ import annotations

@@ -41,7 +41,6 @@ from memberlist.config import WATCH_VERDICT_S, Config
 from memberlist.effects import Effect, Endpoint, Failure, Notify, PingCompleted, PingLost
 from memberlist.lag import LagGuard
 from memberlist.loss import LossMeter
-from memberlist.loss_survey import LossSurvey
 from memberlist.members import GONE, Members, Record
 from memberlist.messages import Ack, IndirectPing, Message, Nack, Ping, State, Suspect
 from memberlist.rng import Rng
@@ -285,7 +284,6 @@ class Prober:
         self._round_trips: dict[str, RoundTrip] = {}
         self._known_nack_senders: set[str] = set()  # Helpers whose nack has once arrived in time.
         self.loss = LossMeter()
-        self._survey = LossSurvey(members, rng, self._new_ping)
         self._answered_since_loss = 0
         self.answered = 0
         self.voided = 0
@@ -331,18 +329,6 @@ class Prober:
             effects += self._tick_round(probe, now)
         effects += self._tick_schedule(now)
         effects += self._tick_watches(now)
-        effects += self._tick_survey(now)
-        return effects
-
-    def _tick_survey(self, now: float) -> list[ProbeEffect]:
-        due = self._survey.wake_at()
-        if due is None or now < due:
-            return []
-        effects: list[ProbeEffect] = []
-        if loss := self._survey.judge(now):
-            effects.append(Notify(loss))
-        for helper, request in self._survey.next_batch(now):
-            effects.append(Transmit(helper, (request,), piggyback=False))
         return effects
 
     def _tick_round(self, probe: Round, now: float) -> list[ProbeEffect]:
@@ -388,10 +374,9 @@ class Prober:
 
     def wake_at(self) -> float | None:
         """Return when tick is next due."""
-        survey_at = self._survey.wake_at()
-        if not (self.rounds or self._relays or self._watch_at or survey_at):
+        if not (self.rounds or self._relays or self._watch_at):
             return self._next_probe_at
-        times = [survey_at]
+        times: list[float | None] = []
         if self.round is None:  # The next regular round cannot start while one is running.
             times.append(self._next_probe_at)
         for probe in self.rounds:
@@ -624,10 +609,8 @@ class Prober:
         self.answered += 1
         self._awareness.adjust(-1)  # A lower score is healthier.
         self.loss.note(now, answered=first_ping_answered)
-        if self._config.report_lost_pings:
-            return self._report_lost_ping(probe, first_ping_answered=first_ping_answered)
         if self._config.report_impairments:
-            self._survey.probed(now, first_ping_answered=first_ping_answered)
+            return self._report_lost_ping(probe, first_ping_answered=first_ping_answered)
         return []
 
     def _report_lost_ping(self, probe: Round, *, first_ping_answered: bool) -> list[ProbeEffect]:
@@ -728,7 +711,6 @@ class Prober:
         """Handle an ack: finish its round, or forward it to the member that requested the ping."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
-            self._survey.replied(sequence, is_ack=True)
             return self._forward_ack(sequence)
         has_escalated = probe.escalate_at is None
         was_relayed = has_escalated and source != probe.endpoint
@@ -773,7 +755,6 @@ class Prober:
         """Count a nack. It proves that our own network works, and does not end the round."""
         probe = self._rounds_by_sequence.get(sequence)
         if probe is None:
-            self._survey.replied(sequence, is_ack=False)
             return
         probe.nacks += 1
         if source is not None and source in probe.asked:

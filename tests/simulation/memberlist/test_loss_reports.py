@@ -1,8 +1,8 @@
-"""A member either locates packet loss with extra pings, or only reports its lost pings."""
+"""A member reports its lost pings."""
 
 import pytest
 
-from memberlist import LossMeasured, PingLost
+from memberlist import PingLost
 from memberlist.profiles import configured
 from tests.support.memberlist.ring import PORT, Ring
 
@@ -22,14 +22,8 @@ def events(node, kind):
     return [event for _, event in node.log if isinstance(event, kind)]
 
 
-def test_extra_pings_show_whose_link_loses_packets():
-    ring = with_lossy_n1(report_impairments=True)
-    assert [name for name, node in ring.nodes.items() if any(loss.is_own for loss in events(node, LossMeasured))] == ["n1"]
-    assert not events(ring["n1"], PingLost)
-
-
 def test_lost_pings_are_reported_without_extra_packets():
-    ring = with_lossy_n1(report_impairments=True, report_lost_pings=True)
+    ring = with_lossy_n1(report_impairments=True)
     losses = events(ring["n1"], PingLost)
     answered = sum(loss.answered_before for loss in losses)
     assert len(losses) / (len(losses) + answered) == pytest.approx(0.36, abs=0.12)
