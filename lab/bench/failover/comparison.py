@@ -281,4 +281,4 @@ def _lost_s(run: Result) -> float:
 
 
 def _longest_wait_s(run: Result) -> float:
-    return round(run.longest_wait_s or 0, 1)
+    return round(run.longest_wait_s, 1)

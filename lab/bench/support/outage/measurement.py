@@ -41,8 +41,8 @@ class Result(msgspec.Struct, frozen=True):
     broken: int
     failed_at: list[float]
     proxy_mode: str = "iptables"
-    longest_wait_s: float | None = None
-    """The longest wait on an open connection; None in the results of earlier releases."""
+    longest_wait_s: float = 0
+    """The longest wait on an open connection."""
     udp_moved: int | None = None
     """The flows to the Service's UDP twin that were answered by another Pod; None without a twin."""
     udp_silent: int = 0
