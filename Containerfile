@@ -15,7 +15,7 @@ FROM scratch
 COPY --from=build /image/system /
 COPY --from=build /image/libraries /
 COPY --from=build /image/program /
-ENV PATH=/usr/bin PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV PATH=/usr/bin PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 TMPDIR=/dev/shm
 USER 65534:65534
 WORKDIR /
 LABEL org.opencontainers.image.title=metallb-py org.opencontainers.image.licenses=Apache-2.0

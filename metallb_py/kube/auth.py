@@ -6,7 +6,6 @@ A token, CA bundle or client certificate rotated on disk is used within 10 s; a 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import ssl
 import tempfile
@@ -145,22 +144,12 @@ class Credentials:
 
 
 def load_client_certificate(context: ssl.SSLContext, certificate: bytes, key: bytes | None) -> None:
-    """Load an in-memory certificate into a context, although `ssl` accepts only paths.
-
-    It uses a memfd or, where there is none, a private temporary file that is deleted at once.
-    """
-    with contextlib.ExitStack() as stack:
-        if hasattr(os, "memfd_create"):
-            descriptor = os.memfd_create("client.pem", os.MFD_CLOEXEC)
-            stack.callback(os.close, descriptor)
-            path = f"/proc/self/fd/{descriptor}"
-        else:
-            descriptor, path = tempfile.mkstemp()
-            stack.callback(os.unlink, path)
-            stack.callback(os.close, descriptor)
+    """Load a certificate into a context. `ssl` accepts only paths, so it passes through a private temporary folder."""
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "client.pem")
+        file.write_bytes(certificate + b"\n" + (key or b""))
         try:
-            os.write(descriptor, certificate + b"\n" + (key or b""))
-            context.load_cert_chain(path)
+            context.load_cert_chain(file)
         except ssl.SSLError as error:
             raise CredentialsError(f"the client certificate cannot be used: {error}") from error
 

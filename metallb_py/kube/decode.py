@@ -5,7 +5,6 @@ An undecodable object is reported by key and does not affect the others.
 
 from __future__ import annotations
 
-import json
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final, Generic, TypeVar
@@ -129,7 +128,7 @@ def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
         Malformed: the response is not a list.
     """
     try:
-        page = _read(_READ_LIST, body)
+        page = _READ_LIST.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Malformed(f"the list of {resource.plural} cannot be read: {error}") from error
     items: list[T] = []
@@ -187,22 +186,6 @@ class ListReader(Generic[T]):
         return page.resource_version
 
 
-def _read(decoder: msgspec.json.Decoder[D], document: bytes) -> D:
-    """Decode a document. A lone surrogate, which JSON allows, is replaced rather than failing the whole list."""
-    try:
-        return decoder.decode(document)
-    except msgspec.ValidationError:
-        raise
-    except msgspec.DecodeError:
-        try:
-            repaired = json.dumps(json.loads(document), ensure_ascii=False).encode(errors="replace")
-        except (ValueError, RecursionError):
-            repaired = b""
-        if not repaired:
-            raise
-        return decoder.decode(repaired)
-
-
 def _undecoded(key: ObjectKey, error: Exception) -> Undecoded:
     cause = error.__cause__ if isinstance(error, Unreadable) else None
     return Undecoded(key, str(error), cause if isinstance(cause, Exception) else None)
@@ -223,7 +206,7 @@ def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
         KubeError: the line reports an error, or is not a watch event.
     """
     try:
-        parts = _read(_READ_LINE, line)
+        parts = _READ_LINE.decode(line)
         if parts.type == "ERROR":
             raise error_from_status(_READ_STATUS.decode(parts.object))
         kind = EventKind(parts.type)

@@ -6,7 +6,6 @@ cannot apply are reported. The certificate is loaded from a directory, or genera
 
 from __future__ import annotations
 
-import os
 import ssl
 import tempfile
 from collections.abc import Callable, Mapping
@@ -211,14 +210,12 @@ def server_context(options: TlsOptions) -> ssl.SSLContext:
 def load_from_memory(context: ssl.SSLContext, certificate: bytes, key: bytes) -> None:
     """Use this certificate (PEM) for connections from now on.
 
-    Python's ssl reads certificates only from paths, so this writes a file that exists in memory only. Some builds of Python
-    have no memfd; there it is a file without a name in /dev/shm, which even a read-only container can write.
+    Python's ssl reads certificates only from paths, so this writes a file without a name, which exists in memory only.
 
     Raises:
         ssl.SSLError: certificate and key do not match, or are not PEM.
     """
-    has_memfd = hasattr(os, "memfd_create")
-    with os.fdopen(os.memfd_create("tls.pem"), "wb") if has_memfd else tempfile.TemporaryFile(dir="/dev/shm") as file:
+    with tempfile.TemporaryFile(dir="/dev/shm") as file:
         file.write(certificate + key)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

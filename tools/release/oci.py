@@ -17,7 +17,7 @@ from tools.release.product import Product
 TYPES: Final = "application/vnd.oci.image"
 RUN: Final[Mapping[str, Any]] = {
     "Entrypoint": ["metallb-py"],
-    "Env": ["PATH=/usr/bin", "PYTHONUNBUFFERED=1", "PYTHONDONTWRITEBYTECODE=1"],
+    "Env": ["PATH=/usr/bin", "PYTHONUNBUFFERED=1", "PYTHONDONTWRITEBYTECODE=1", "TMPDIR=/dev/shm"],
     "User": "65534:65534",
     "WorkingDir": "/",
 }

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import tempfile
 from collections.abc import AsyncIterator, Awaitable
@@ -40,7 +39,7 @@ async def stream(name: str, *arguments: str, script: str = "") -> AsyncIterator[
 
     Its input and errors are files, because a pipe would make it wait for a busy event loop.
     """
-    with _memory_file(name) as stdin, _memory_file(name) as stderr:
+    with _memory_file() as stdin, _memory_file() as stderr:
         stdin.write(script)
         stdin.seek(0)
         try:
@@ -65,13 +64,8 @@ async def stream(name: str, *arguments: str, script: str = "") -> AsyncIterator[
                     await asyncio.wait_for(child.communicate(), KILL_S)
 
 
-def _memory_file(name: str) -> IO[str]:
-    """Return a file without a name.
-
-    Some builds of Python have no memfd, and a read-only container can write only to /dev/shm.
-    """
-    if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create(name), "w+", errors="replace")
+def _memory_file() -> IO[str]:
+    """Return a file without a name, in the one folder to which a read-only container can write."""
     return tempfile.TemporaryFile("w+", errors="replace", dir="/dev/shm")
 
 

@@ -1,4 +1,4 @@
-"""The daemons on a Python without os.memfd_create, such as conda's, in a container without a temporary directory."""
+"""The daemons in a container without a temporary directory."""
 
 import ssl
 
@@ -10,8 +10,7 @@ from metallb_py.telemetry.tls import load_from_memory
 
 
 @pytest.fixture(autouse=True)
-def no_memfd(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("os.memfd_create", raising=False)
+def no_temporary_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", "/nonexistent")
 
 
