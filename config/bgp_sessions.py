@@ -28,7 +28,7 @@ def write(sessions: Mapping[PeerName, bool]) -> Mapping[str, str | None]:
 
 
 def read(annotations: Mapping[str, str]) -> Mapping[str, bool] | None:
-    """Return BGPPeer name → established; None for speakers that do not publish it (MetalLB, older releases)."""
+    """Return BGPPeer name → established; None for speakers that do not publish it (MetalLB's)."""
     if BGP_SESSIONS not in annotations:
         return None
     entries = (entry.partition("=") for entry in annotations[BGP_SESSIONS].split(",") if entry)

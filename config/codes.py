@@ -829,9 +829,9 @@ _ALL: Final = (
     Code(
         "LB150",
         "Two nodes announce a shared IP",
-        "Services share an IP, but their first IPs differ. They have separate elections beside a speaker of MetalLB or of an "
-        "old release, and without memberlist or node health.",
-        "Upgrade all speakers and leave memberlist and node health on, or make the Services share both of their IPs or none.",
+        "Services share an IP, but their first IPs differ. They have separate elections beside a speaker of MetalLB, "
+        "and without memberlist or node health.",
+        "Finish the migration and leave memberlist and node health on, or make the Services share both of their IPs or none.",
         Symptom.WRONG_HOST,
     ),
     Code(

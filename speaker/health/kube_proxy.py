@@ -100,7 +100,7 @@ def parse_metrics(content: bytes, health: Result) -> FirstSync:
     if SYNC_METRICS not in content:
         return FirstSync.UNKNOWN
     synced_families = _LAST_SYNC.findall(content)
-    if synced_families == [b""]:  # Older releases have one time for both IP families, which the first of them sets.
+    if synced_families == [b""]:  # kube-proxy 1.29 has one time for both IP families, which the first of them sets.
         return FirstSync.UNKNOWN
     if not synced_families:
         return FirstSync.PENDING

@@ -33,7 +33,7 @@ in_each_install = pytest.mark.parametrize("install", INSTALLS)
 VERDICTS_S = 6
 """The sides of a partition do not reach their verdicts at the same instant."""
 WITHOUT_MED = ("--disable-node-health",)
-"""Such a speaker publishes no MED, like one of an older release."""
+"""Such a speaker publishes no MED."""
 
 
 class Site(Controls):

@@ -70,7 +70,7 @@ class Frame(msgspec.Struct, frozen=True):
     asked: tuple[int, ...] = ()
     """The node_id() of each node that should answer."""
     arp_flux: bool = False
-    """Whether another of the sender's interfaces may answer ARP for its address. Release 0.6 takes this byte for padding."""
+    """Whether another of the sender's interfaces may answer ARP for its address."""
 
 
 def node_id(node: Node) -> int:

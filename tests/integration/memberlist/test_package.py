@@ -25,13 +25,12 @@ async def test_memberlist_installs_and_runs_without_the_rest_of_the_repository(t
     assert list(site.glob("memberlist_py-*.dist-info/licenses/LICENSE"))
     program = (
         "import sys\n"
-        "at_start = set(sys.modules)\n"  # The finder of the old names is among them.
         "import memberlist.example as it\n"
         f"assert it.__file__.startswith({str(site)!r}), it.__file__\n"
         "import asyncio\n"
         "asyncio.run(it.main())\n"
         "ours = {'config', 'controller', 'speaker', 'metallb_py', 'lbctl', 'lab'}\n"
-        "assert not ours & {name.partition('.')[0] for name in sys.modules.keys() - at_start}\n"
+        "assert not ours & {name.partition('.')[0] for name in sys.modules}\n"
     )
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", program, cwd=tmp_path, env={"PYTHONPATH": str(site)}, stdout=asyncio.subprocess.PIPE

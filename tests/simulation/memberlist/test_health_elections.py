@@ -25,7 +25,7 @@ UNPLUGGED = (Fault(Check.NO_CARRIER, "192.0.2.0/24"),)
 
 
 class History:
-    """`reports` is None for a speaker of an older release. `away` are nodes whose speaker is being replaced."""
+    """`reports` is None for a speaker without node health. `away` are nodes whose speaker is being replaced."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)  # noqa: S311

@@ -49,8 +49,6 @@ class Gossip:
         self.blocked: list[set[Node]] = []
         self.dropped: dict[Node, float] = {}
         """The share of the datagrams to and from a node that a firewall drops."""
-        self.rewrite: Callable[[bytes], bytes] = bytes
-        """Changes what a speaker sends first on a stream, to imitate another release."""
         self.ports = {}
         for node in nodes:
             endpoint = Endpoint(FIRST.address(node.name, 4), PORT)
@@ -114,7 +112,7 @@ class GossipSockets:
         self._network.knock(self._own, self._ports[to.address], timeout_s, answer)
 
     def open_stream(self, number: int, to: Endpoint, data: bytes) -> None:
-        self._network.connect(self._own, number, self._ports[to.address], self._gossip.rewrite(data))
+        self._network.connect(self._own, number, self._ports[to.address], data)
 
     def write_stream(self, number: int, data: bytes) -> None:
         self._network.write(self._own, number, data)

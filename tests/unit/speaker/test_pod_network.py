@@ -160,10 +160,10 @@ def test_a_starting_node_is_excused_only_until_a_pod_has_answered():
     assert site.run(MINUTE, cutting(1), is_starting=True) == {"n1"}
 
 
-@pytest.mark.parametrize(("older", "named"), [(["n2", "n3", "n4"], {"n1"}), (["n2", "n3", "n4", "n5"], set())])
-def test_older_speakers_have_no_vote(older, named):
+@pytest.mark.parametrize(("silent", "named"), [(["n2", "n3", "n4"], {"n1"}), (["n2", "n3", "n4", "n5"], set())])
+def test_speakers_that_do_not_reply_have_no_vote(silent, named):
     site = Site(5)
-    for name in older:
+    for name in silent:
         del site.checks[name]
     assert site.run(MINUTE, cutting(1)) == named
 

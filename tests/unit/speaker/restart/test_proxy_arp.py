@@ -23,7 +23,7 @@ async def test_a_stand_in_needs_the_longest_prefix_of_each_ip_that_could_move(ot
     world = a_world("a b c", service, members="b c" if could_move else "b")
     owner = decide(service, world).winner
     interfaces = (Interface("eth0", OTHER_MAC, (SUBNET,), ()), Interface("tap0", OTHER_MAC, (other,), ()))
-    request = StandInRequest(interfaces, frozenset({service.key}))
+    request = StandInRequest(interfaces, frozenset({service.key}), gateways=())
     proxy = ProxyArp(owner, request, [LINK], Metrics(CollectorRegistry(), "a"), Lines(), Wires())
     with closing(proxy), nullcontext() if answers else pytest.raises(CannotAnswerError):
         proxy.follow([(service.key, decide(service, world))], world)
