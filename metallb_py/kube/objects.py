@@ -7,7 +7,10 @@ limit which daemon modules may import this one.
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any, Final, NewType, Protocol
 
 import msgspec
@@ -239,6 +242,19 @@ class NodeSpec(ApiStruct, frozen=True, kw_only=True):
     unschedulable: bool = False
     taints: tuple[Taint, ...] | None = None
     pod_cidrs: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
+
+    @property
+    def pod_networks(self) -> list[IPv4Network | IPv6Network]:
+        """The Pod CIDRs, parsed."""
+        cidrs = self.pod_cidrs or (self.pod_cidr,)
+        return [_parse_pod_cidr(cidr) for cidr in cidrs if cidr]
+
+
+@lru_cache(maxsize=256)
+def _parse_pod_cidr(text: str) -> IPv4Network | IPv6Network:
+    """Parse a CIDR that the API server has validated. Older ones accept leading zeros, which Kubernetes ignores."""
+    without_leading_zeros = re.sub(r"\b0+(?=\d)", "", text)
+    return ip_network(without_leading_zeros, strict=False)
 
 
 class NodeInfo(ApiStruct, frozen=True, kw_only=True):

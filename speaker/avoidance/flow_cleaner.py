@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from ipaddress import ip_network
 from typing import Final
 
 from config.model import IPAddress, NodeName
@@ -78,11 +77,8 @@ class FlowCleaner:
         return None if self._flows.is_empty else self._now() + POLL_S
 
     def _pod_cidrs(self) -> dict[NodeName, NetworkSet]:
-        by_node = {}
-        for node in self._observer.stores.nodes.snapshot().values():
-            networks = [ip_network(cidr, strict=False) for cidr in node.spec.pod_cidrs or ()]
-            by_node[NodeName(node.metadata.name)] = NetworkSet(networks)
-        return by_node
+        nodes = self._observer.stores.nodes.snapshot().values()
+        return {NodeName(node.metadata.name): NetworkSet(node.spec.pod_networks) for node in nodes}
 
     async def _delete_due(self) -> None:
         """Delete the flows whose rule is no longer loaded, if they have been due for the grace period or their IP is reused."""

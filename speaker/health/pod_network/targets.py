@@ -10,7 +10,7 @@ from typing import Final
 
 from config.model import IPAddress, NodeName
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Node, ObjectKey
-from speaker.decide.health import NodeHealth, parse_network
+from speaker.decide.health import NodeHealth
 from speaker.decide.world import World
 from speaker.health.messages import PodTarget
 
@@ -54,9 +54,9 @@ class Targets:
         if sender == ip_address(pod.address) or sender in self._addresses_of(pod.node):
             return True
         node = self.nodes.get(ObjectKey(pod.node))
-        pod_cidrs = None if node is None else node.spec.pod_cidrs
+        networks = [] if node is None else node.spec.pod_networks
         # A node sends from its address on the tunnel, if the CNI gives it one.
-        return any(sender in parse_network(cidr, strict=False) for cidr in pod_cidrs or ())
+        return any(sender in network for network in networks)
 
     def host_of(self, pod: PodTarget) -> IPAddress | None:
         """Return an address of the Pod's node; None if it has none in this IP family."""

@@ -111,6 +111,15 @@ def test_only_the_cut_off_nodes_are_named(size, cut_off, otherwise):
     assert site.named() == set()
 
 
+@pytest.mark.parametrize("cidr", ["10.0.2.0/24", "010.00.002.0/024"])
+def test_a_rejection_from_the_pod_cidr_is_an_answer_also_if_that_has_leading_zeros(cidr):
+    targets = Site(3).targets["n1"]
+    targets.nodes["n2"] = objects.Node(spec=objects.NodeSpec(pod_cidrs=("2001:0db8:00a0::/64", cidr)))
+    pod = next(pod for pod in targets.in_turn(0) if pod and pod.node == "n2")
+    assert targets.is_answer(pod, ip_address("10.0.2.0"))
+    assert not targets.is_answer(pod, ip_address("10.0.3.0"))
+
+
 def test_a_node_is_named_although_its_own_pods_answer_the_others():
     site = Site(3)
     site.run(3)
