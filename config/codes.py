@@ -652,13 +652,6 @@ _ALL: Final = (
         Symptom.NONE,
     ),
     Code(
-        "LB086",
-        "Fast failover without traffic steering",
-        "A node that pauses for a second loses its connections.",
-        "Set the Helm value recommended.enabled, or add the traffic-steering component.",
-        Symptom.NONE,
-    ),
-    Code(
         "LB088",
         "Aggregated route for a Local Service",
         "A node that advertises the aggregate for one Service attracts the traffic of all others in it.",

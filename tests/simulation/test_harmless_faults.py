@@ -15,7 +15,7 @@ from tests.support.simulated_cluster.scripts.owners import POLL_S, Owners, layou
 
 SEEDS = range(int(os.environ["SEEDS"])) if "SEEDS" in os.environ else (0, 1, 3, 8) if LONG else (0, 1)
 """A seed also sets the number of nodes, from 2 to 10."""
-FAST = ("--fast-failover",)
+FAST = ("--fast-failover", "--traffic-steering")
 SOME_NETWORKS = ([FIRST], [SECOND], [FIRST, SECOND])
 
 
@@ -231,6 +231,15 @@ def test_a_hiccup_with_fast_failover_moves_no_bystanders_ip(size):
     simulate(script, size, flags=FAST)
 
 
+def test_with_fast_failover_but_no_traffic_steering_a_pause_moves_no_ip():
+    async def script(controls, owners):
+        await controls.silence(controls.node("n1"), 2)
+        await asyncio.sleep(5)
+        assert owners.moves == []
+
+    simulate(script, 3, flags=("--fast-failover",))
+
+
 def test_fast_failover_backs_off_after_a_false_death_and_then_recovers():
     async def script(controls, owners):
         moved = []
@@ -248,10 +257,8 @@ def test_fast_failover_backs_off_after_a_false_death_and_then_recovers():
 def test_one_speakers_request_makes_all_patient_unless_the_profile_is_explicit(flags, granted):
     async def script(controls, owners):
         n4 = controls.node("n4")
+        n4.quirks.nft_fails = True  # Its next speaker cannot steer, and so asks for patience.
         await crash(controls, n4, 0.1)
-        await asyncio.sleep(0.001)
-        asking = speaker_on(n4).membership.memberlist
-        n4.speaker.process.soon(asking.request_patience, "no traffic steering")
         await asyncio.sleep(1)
         assert patience(controls) == {granted}
         for node in controls.nodes:
@@ -260,8 +267,8 @@ def test_one_speakers_request_makes_all_patient_unless_the_profile_is_explicit(f
             await controls.unplug(node, 1.5, SECOND)
             await asyncio.sleep(3)
         assert (owners.moves == []) is granted
-        n4.speaker.process.soon(asking.request_patience, "")
-        await asyncio.sleep(1 if granted else BACK_OFF_S)
+        n4.quirks.nft_fails = False
+        await asyncio.sleep(BACK_OFF_S)
         assert patience(controls) == {False}
 
     simulate(script, 4, flags=flags)

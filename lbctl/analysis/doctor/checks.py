@@ -132,7 +132,6 @@ CHECKS: Final = (
         title="fast failover can act: enough speakers vote, may mark Pods, and reach their peers",
         advisory=True,
     ),
-    Check("processes", "traffic steering is turned on with fast failover", fast_failover.check_steering, advisory=True),
     Check(
         "processes",
         "Pod IPs and cluster IPs can be redirected",

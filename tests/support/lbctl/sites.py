@@ -41,7 +41,7 @@ class SiteBuilder:
         self._numbers = count(1)
 
     def _status(self, node, flags):
-        profile = "subsecond" if "--fast-failover" in flags else "patient"
+        profile = "subsecond" if {"--fast-failover", "--traffic-steering"} <= set(flags) else "patient"
         members = [{"name": name, "state": "alive"} for name in self.nodes]
         health = {name: {"faults": [], "addresses": [], "bgp": True, "stand_in": None} for name in self.nodes}
         gossip = {"members": members, "profile": profile, "profile_configured": profile, "dead_for_s": {}}

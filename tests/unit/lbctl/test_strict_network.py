@@ -30,12 +30,9 @@ def test_doctor_names_the_speakers_that_lack_it():
     assert "n1, n3" in warning.text
 
 
-def test_doctor_misses_neither_forwarding_checks_nor_traffic_steering():
-    claim = "traffic steering is turned on with fast failover"
+def test_doctor_does_not_miss_the_forwarding_checks():
     usual = SiteBuilder(flags=("--fast-failover",))
     strict = SiteBuilder(flags=("--fast-failover", FLAG))
-    assert result_of(claim, usual).status == "WARN"
-    assert result_of(claim, strict).status == "SKIP"
     assert node_health.unverified(usual.facts())
     assert not node_health.unverified(strict.facts())
     assert not node_health.forwarding(strict.facts())

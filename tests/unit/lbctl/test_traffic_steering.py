@@ -8,11 +8,9 @@ import pytest
 
 from lbctl.analysis.daemons import steering
 from lbctl.analysis.doctor.checks import run_checks
-from lbctl.commands import doctor
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import a_cluster, a_pod
 from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
-from tests.unit.lbctl.faults import cluster_with
 
 IP = "192.0.2.10"
 WORKS, FAILS, SILENT, OFF, UNTESTED = "works", "fails", "silent", "off", "untested"
@@ -71,17 +69,6 @@ def test_explain_doubts_shares_while_no_packet_has_been_seen_to_reach_the_rules(
     dividing = unproven.status_documents[0] | {"direct_server_return": {"shares": {IP: {"n1": 0.5, "n2": 0.5}}}}
     notes = steering.service_notes("default/web", [IP], ["n1"], Facts().with_statuses([dividing], ()))
     assert list(notes) == ["n1: no trace has arrived"]
-
-
-@pytest.mark.parametrize(
-    ("flags", "warned"),
-    [("--fast-failover", True), ("--fast-failover --traffic-steering", False), ("--traffic-steering", False), ("", False)],
-)
-def test_doctor_warns_about_fast_failover_alone(flags: str, capsys: pytest.CaptureFixture[str], *, warned: bool) -> None:
-    pods = [a_pod("speaker", node, arguments=tuple(flags.split())) for node in ("n1", "n2", "n3")]
-    assert doctor.render(cluster_with(a_pod("controller", "n1"), *pods), "text", before=False) == 0
-    said = capsys.readouterr().out
-    assert ("LB086" in said, "recommended.enabled" in said) == (warned, warned)
 
 
 def test_doctor_names_a_node_without_a_route_to_the_clients() -> None:

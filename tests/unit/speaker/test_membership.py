@@ -35,7 +35,8 @@ from tests.support.wires import Lines
 def a_gossip(
     index: int, port: int, *, secret: bytes = b"geheim", overrides: bytes | None = None, wan: bool = False
 ) -> MemberlistSettings:
-    return MemberlistSettings(ip_address(f"127.0.0.{index}"), port, "app=metallb", secret, wan, overrides, fast_failover=True)
+    address = ip_address(f"127.0.0.{index}")
+    return MemberlistSettings(address, port, "app=metallb", secret, wan, overrides, fast_failover=True, traffic_steering=True)
 
 
 class Node:
@@ -352,6 +353,7 @@ def test_timings_follow_profile_presets_and_overrides() -> None:
     me = NodeName("a")
     assert agent_config(a_gossip(1, 7946), me).profile == "subsecond"
     assert agent_config(replace(a_gossip(1, 7946), fast_failover=False), me).profile == "patient"
+    assert agent_config(replace(a_gossip(1, 7946), traffic_steering=False), me).profile == "patient"
     assert agent_config(replace(a_gossip(1, 7946), profile="compat"), me).probe_interval_s == 1.0
     assert agent_config(a_gossip(1, 7946, wan=True), me).probe_interval_s == 5.0
     with pytest.raises(FlagError, match="invalid memberlist configuration: "):
