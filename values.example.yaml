@@ -14,7 +14,3 @@ recommended:
 rbac:
   # Lets `lbctl explain` and `lbctl doctor` test your Services from the nodes.
   asking: true
-
-crds:
-  # An uninstall keeps the CRDs, and with them your pools and peers.
-  keep: true

@@ -22,6 +22,12 @@ WEBHOOK_SERVICE: Final[Mapping[str, Any]] = {"namespace": "metallb-system", "nam
 """The conversion webhook: the controller, behind this Service. controller.webhooks.certificates adds the caBundle."""
 CONVERSION_PATH: Final = "/convert"
 
+NEVER_PRUNED: Final[Mapping[str, str]] = {
+    "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+    "kustomize.toolkit.fluxcd.io/prune": "disabled",
+}
+"""The annotations that keep Argo CD and Flux from deleting a CRD, and with it all its objects."""
+
 TYPE_META: Final[Mapping[str, dict[str, Any]]] = {
     "apiVersion": {"type": "string", "description": "API version of this object."},
     "kind": {"type": "string", "description": "Kind of this object."},
@@ -108,7 +114,7 @@ def definition(kind: Kind) -> dict[str, Any]:
     return {
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": {"name": f"{kind.plural}.{GROUP}"},
+        "metadata": {"name": f"{kind.plural}.{GROUP}", "annotations": dict(NEVER_PRUNED)},
         "spec": spec,
     }
 

@@ -30,7 +30,6 @@ FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
 WEBHOOK_SECRET: Final = "metallb-webhook-cert"  # noqa: S105 - Only its name.
 WEBHOOK_SECRET_SINCE: Final = (0, 14, 4)
 """The first version of MetalLB's chart with a Secret of that name."""
-KEEP_CRDS: Final = "crds.keep"
 FRR_BY_DEFAULT: Final = (0, 13, 10)
 FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
@@ -203,7 +202,7 @@ def upgrade(
     name = release.name or "metallb"
     namespace = release.namespace or namespace
     install = target.choose(release.values, platform or platforms.judge(nodes, None), strict=strict)
-    basic: dict[str, str | bool] = {KEEP_CRDS: True}  # So that no later uninstall deletes the pools.
+    basic: dict[str, str | bool] = {}
     if strict:
         basic[target.STRICT_NETWORK] = True
     if _renders_offline(release):

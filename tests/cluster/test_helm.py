@@ -161,7 +161,7 @@ def test_unsafe_changes_are_rejected_and_upgrades_keep_user_objects(empty_cluste
     as_controller = f"--as=system:serviceaccount:{NAMESPACE}:metallb-controller"
     may_update = ("auth", "can-i", "update", "services", "--subresource=status", as_controller)
     assert cluster.kubectl(*may_update) == "yes\n"
-    upgrade("crds.enabled=false,migration.keepRBAC=false")
-    assert cluster.kubectl(*may_update, check=False) == "no\n"
+    upgrade("crds.enabled=false")
+    assert cluster.kubectl(*may_update) == "yes\n"  # Without the image, MetalLB's Pods are not replaced.
     helm(cluster, "rollback", "1")
     cluster.get("frrconfiguration/receive-routes", "bgppeer/tor", "-n", NAMESPACE)

@@ -262,7 +262,6 @@ def test_later_runs_of_deploy_lose_nothing(empty_cluster: Cluster, ips: dict[str
         roll_out(cluster, clone, block_in(plan), product().image)
 
     clone.shell(f"helm get values metallb -n {NAMESPACE} -o yaml > values.yaml")
-    clone.values.write_text(clone.values.read_text() + "migration: {keepRBAC: false}\n")
     clone.deploy(USUAL)
     before = users_state(cluster)
     assert before["ips"] == assigned

@@ -79,6 +79,8 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
     {{- $_ := merge $prometheus (pick . "serviceAccount" "namespace") }}
   {{- end }}
 {{- end }}
+{{- /* Stored values may ask for this, which always happens. */}}
+{{- if .Values.crds.keep }}{{ $_ := unset .Ignored "crds.keep" }}{{ end }}
 {{- /* One port serves all probes. */}}
 {{- range $component := list "controller" "speaker" }}
   {{- with get $.Values $component }}

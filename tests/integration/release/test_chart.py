@@ -151,7 +151,7 @@ def test_every_value_has_an_effect() -> None:
     need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
     without = everything | need_memberlist
     current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
-    tested_elsewhere = {"frr-k8s", "confirm", "keep", "recommended", "cipherSuites", "layer2", "webhookSecret", "webhookCA"}
+    tested_elsewhere = {"frr-k8s", "confirm", "recommended", "cipherSuites", "layer2", "webhookSecret", "webhookCA"}
     del current["speaker", "bgpResources"], current["speaker", "frr", "resources"]  # There is no BGP container here.
     changed = {
         path: with_value(everything if path[0] in need_memberlist else without, path, another(path[-1], value))
@@ -322,6 +322,16 @@ def test_without_lookup_frr_k8s_needs_confirmation_and_keeps_its_metric_names() 
 def test_harmful_values_are_rejected_with_the_remedy(flags: str, remedy: str) -> None:
     with pytest.raises(AssertionError, match=remedy):
         template("", *flags.split())
+
+
+def test_argo_cd_and_flux_prune_nothing_that_holds_pools(tmp_path: Path) -> None:
+    everything = [*objects(template()).values(), *with_components(tmp_path).values()]
+    holders = [document for document in everything if document["kind"] in {"CustomResourceDefinition", "Namespace"}]
+    assert {document["kind"] for document in holders} == {"CustomResourceDefinition", "Namespace"}
+    for document in holders:
+        annotations = document["metadata"]["annotations"]
+        assert annotations["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+        assert annotations["kustomize.toolkit.fluxcd.io/prune"] == "disabled"
 
 
 def test_the_delete_webhook_never_blocks_namespace_deletion() -> None:

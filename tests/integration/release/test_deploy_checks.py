@@ -227,11 +227,9 @@ def test_the_service_to_try_has_a_ready_endpoint(clone: Clone, installed: Cluste
 
 @long
 def test_an_edited_crd_that_an_uninstall_has_kept_stops_the_checks(clone: Clone, installed: Cluster) -> None:
-    kept = {"crds": {"keep": True}}
-    run_helm(installed, kept)
     clone.shell("helm uninstall metallb -n metallb-system")
     release = installation.Release()
-    rehearsal = helm.rehearse(installed, release, kept, REPOSITORY, "")
+    rehearsal = helm.rehearse(installed, release, INFO, REPOSITORY, "")
     assert not admission.check(installed, release, rehearsal, [], clone.values)
 
     edit = [{"op": "add", "path": "/spec/versions/0/schema/openAPIV3Schema/description", "value": "edited"}]

@@ -17,7 +17,7 @@ from lab.apiserver.server import serving
 from lab.cluster import binaries
 from lab.cluster.relay import Listen
 from lab.runtime.processes import GO_ENV
-from tests.integration.release.helm import NAMESPACE
+from tests.integration.release.helm import NAMESPACE, template
 from tests.support.installs import metallb_manifest
 from tests.support.installs.metallb_chart import stand_in
 from tests.support.installs.switching import HELM_CHART, block_in, controller_runs_jobs, helm_chart, helm_chart_crd, rollback_in
@@ -184,3 +184,30 @@ async def test_dropping_the_defaults_of_metallbs_chart_names_each_change_and_its
     notes = shell.run(finish)
     assert [value for value in values if f"({value})" not in notes] == []
     assert "came from MetalLB" not in shell.run(f"{finish} --set {','.join(values)}")
+
+
+async def test_the_first_upgrade_that_finds_no_pod_of_metallb_drops_its_permissions(shell: Shell) -> None:
+    def create_speaker(name: str) -> None:
+        (daemon_set,) = shell.get("daemonsets")["items"]
+        pod = {"apiVersion": "v1", "kind": "Pod"} | daemon_set["spec"]["template"]
+        pod["metadata"] |= {"name": name, "namespace": NAMESPACE}
+        shell.run("kubectl create -f -", stdin=yaml.safe_dump(pod))
+
+    def upgrade_keeps_permissions(flags: str = "") -> bool:
+        shell.run(f"helm upgrade metallb charts/metallb-py -n {NAMESPACE} --reuse-values {flags}")
+        subjects = shell.get("rolebinding/metallb-pod-lister")["subjects"]
+        return "metallb-controller" in {subject["name"] for subject in subjects}
+
+    shell.install_chart()
+    create_speaker("metallbs")
+    assert upgrade_keeps_permissions()
+    create_speaker("ours")
+    assert upgrade_keeps_permissions("--set migration.keepRBAC=false")
+    shell.run(f"kubectl delete pod metallbs -n {NAMESPACE}")
+    assert not upgrade_keeps_permissions("--set migration.keepRBAC=true")
+    assert "For MetalLB's Pods" not in shell.run(f"helm get manifest metallb -n {NAMESPACE}")
+
+
+def test_without_lookup_a_value_drops_metallbs_permissions() -> None:
+    assert "For MetalLB's Pods" in template("naming: metallb")
+    assert "For MetalLB's Pods" not in template("{naming: metallb, migration: {keepRBAC: false}}")

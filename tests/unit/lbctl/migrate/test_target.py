@@ -32,10 +32,7 @@ def upgrade(values: Object, *nodes: Object, subchart: str = "", repository: str 
 
 
 def settings(command: list[str]) -> list[str]:
-    """Return the values besides the one that every form must have."""
-    keeps_pools, *others = [word for flag, word in pairwise(command) if flag == "--set"]
-    assert keeps_pools.endswith("crds.keep=true")
-    return others
+    return [word for flag, word in pairwise(command) if flag == "--set"]
 
 
 def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommended_install() -> None:

@@ -103,7 +103,9 @@ def test_the_variables_of_other_programs_pass():
     )
 
 
-@pytest.mark.parametrize("name", ["recomended", "recommended", "speaker.standIn.enabled", "\xa0\xa0enabled", "crds.keep:true"])
+@pytest.mark.parametrize(
+    "name", ["recomended", "recommended", "speaker.standIn.enabled", "\xa0\xa0enabled", "rbac.asking:true"]
+)
 def test_a_mistaken_key_stops_the_run_unless_the_release_has_it(name, capsys):
     with pytest.raises(DeployError, match="would ignore"):
         ignored.report([name], [name], values.DEFAULT_FILE)
@@ -118,7 +120,7 @@ def test_a_key_of_metallbs_chart_gets_only_a_warning(capsys):
 
 def test_a_copied_file_belongs_to_the_cluster_that_it_was_deployed_to(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    file = values.Values(values.DEFAULT_FILE, "crds: {keep: true}")
+    file = values.Values(values.DEFAULT_FILE, "rbac: {asking: true}")
     records.store(tmp_path / file.file, "test").write(records.Record())
     with pytest.raises(DeployError, match="another cluster"):
         values.require_same_cluster(file, Release(), "production", records.store(file.file, "production").clusters())

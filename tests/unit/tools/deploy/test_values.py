@@ -24,7 +24,7 @@ def settings_for(release):
 
 
 def test_a_new_installation_starts_from_the_example():
-    assert settings_for(Release()) == {"recommended.enabled": True, "rbac.asking": True, "crds.keep": True}
+    assert settings_for(Release()) == {"recommended.enabled": True, "rbac.asking": True}
 
 
 @pytest.mark.parametrize("release", [Release(), Release(exists=True), Release(exists=True, values={"rbac": {"asking": True}})])
@@ -36,7 +36,7 @@ def test_the_variable_for_a_strict_network_adds_its_value_to_a_new_file(release)
 
 @pytest.mark.parametrize(
     ("text", "remedy"),
-    [("crds: {keep: true}", "into values.yaml"), ("strictNetwork: {enabled: true}", "OVERWRITE=strictNetwork.enabled")],
+    [("rbac: {asking: true}", "into values.yaml"), ("strictNetwork: {enabled: true}", "OVERWRITE=strictNetwork.enabled")],
 )
 def test_the_variable_for_a_strict_network_stops_a_run_that_would_leave_it_off(text, remedy):
     values.write(values.DEFAULT_FILE, text)
@@ -78,7 +78,7 @@ def test_the_file_of_one_cluster_does_not_change_the_release_of_another():
     values.write(first.file, first.text)
     production = Release(exists=True, values={"rbac": {"asking": True}})
     again = values.read(values.DEFAULT_FILE, production, "production")
-    with pytest.raises(DeployError, match=r"would change recommended\.enabled, crds\.keep"):
+    with pytest.raises(DeployError, match=r"would change recommended\.enabled in this one"):
         values.require_same_cluster(again, production, "production")
     values.require_same_cluster(again, production, "test")
     values.require_same_cluster(again, Release(), "recreated", may_install=True)
