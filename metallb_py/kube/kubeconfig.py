@@ -217,7 +217,7 @@ def _document(file: Path) -> _Document:
     try:
         content = _without_nulls(kubeconfig_file.load(file))
         return msgspec.convert(content or {}, _Document)
-    except (OSError, yaml.YAMLError, msgspec.ValidationError) as error:
+    except (OSError, ValueError, RecursionError, yaml.YAMLError) as error:
         one_line = " ".join(str(error).split())
         raise CredentialsError(f"kubeconfig {file}: {one_line}") from error
 

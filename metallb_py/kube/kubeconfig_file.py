@@ -11,12 +11,7 @@ from typing import Any
 
 import yaml
 
-
-class _Loader(yaml.SafeLoader):
-    """Keeps timestamps as strings: a context may be named 2024-05-01."""
-
-
-_Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda _, node: node.value)
+from config import yaml_text
 
 
 def load(file: Path) -> Any:
@@ -25,7 +20,7 @@ def load(file: Path) -> Any:
     try:
         return json.loads(content)  # JSON may be indented with tabs, which YAML forbids.
     except ValueError:
-        return next(yaml.load_all(content, _Loader), None)
+        return next(yaml_text.load_all(content), None)
 
 
 def save(file: Path, document: Any) -> None:

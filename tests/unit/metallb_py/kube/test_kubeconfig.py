@@ -111,7 +111,7 @@ def test_first_file_wins_in_a_merge_and_paths_are_relative_to_it(tmp_path: Path)
     [
         ("token: t, as: jane", [("Impersonate-User", "jane")]),
         (
-            "as: jane, as-uid: '7', as-groups: [a, b], as-user-extra: {example.org/x: [y, z]}",
+            "as: jane, as-uid: '7', as-groups: [a, b], as-user-extra: {example.org/x: ['y', z]}",
             [
                 ("Impersonate-User", "jane"), ("Impersonate-Uid", "7"), ("Impersonate-Group", "a"), ("Impersonate-Group", "b"),
                 ("Impersonate-Extra-example.org%2Fx", "y"), ("Impersonate-Extra-example.org%2Fx", "z"),
@@ -172,3 +172,18 @@ def test_exec_plugin_gets_cluster_info_and_can_return_a_certificate(tmp_path: Pa
 def test_static_token_overrides_the_exec_plugin(tmp_path: Path) -> None:
     user = "token: t, exec: {command: 'false', apiVersion: v1}"
     assert read(kubeconfig(tmp_path, user=user), {}).authorization == "Bearer t"
+
+
+NESTED_ALIASES = "a0: &a0 x\n" + "".join(f"a{level + 1}: &a{level + 1} [*a{level}, *a{level}]\n" for level in range(20))
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [(NESTED_ALIASES, "aliases"), ("a: " + "[" * 300 + "]" * 300, "nested too deeply"), ("[" * 5000 + "]" * 5000, "recursion")],
+    ids=["aliases", "YAML", "JSON"],
+)
+def test_a_kubeconfig_has_the_limits_of_other_files(tmp_path: Path, text: str, reason: str) -> None:
+    file = tmp_path / "config"
+    file.write_text(text)
+    with pytest.raises(CredentialsError, match=reason):
+        read(str(file), {})
