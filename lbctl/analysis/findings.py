@@ -10,7 +10,6 @@ from config.codes import CODES, Symptom
 from controller import quotas
 from lbctl.facts.model import Facts
 from lbctl.facts.statuses import AnyStatus
-from metallb_py.status.bgp import PeerStatus
 from metallb_py.status.speaker import SpeakerStatus
 
 
@@ -130,20 +129,3 @@ def config_findings(facts: Facts) -> Iterator[Finding]:
         yield Finding("LB051", line)
     for namespace in facts.namespaces or ():
         yield from (Finding("LB051", str(problem)) for problem in quotas.problems(namespace))
-
-
-def down_reason(session: PeerStatus | None) -> str:
-    """Return why a BGP session is down."""
-    reported = "" if session is None else session.cause or session.reason
-    return reported or "not established yet"
-
-
-def session_down(node: str, peer: str, why: str, session: PeerStatus | None, address: str = "") -> Finding:
-    """Return the finding for a BGP session that is down, with the source address that the router must expect."""
-    router = f"{peer} ({address})" if address else peer
-    text = f"the BGP session between {node} and {router} is down: {why}"
-    place = node
-    if session is not None and session.source:
-        text += f"; {node} connects from {session.source}"
-        place += f" (from {session.source})"
-    return Finding("LB042", text).seen_at(place, f"{peer}: {why}")

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from ipaddress import ip_network
 
 from config.model import IPAddress
+from lbctl.analysis.bgp.peers import down as down_sessions
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services.announcements import Announcers, bgp_reports, can_send_any
@@ -50,7 +51,10 @@ def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Fact
     others = []
     for node, peer, verdict, session in _sessions_meant_for(key, facts):
         prefixes = [prefix for prefix in verdict.prefixes if ip_network(prefix).version == address.version]
-        if prefixes:
+        down = down_sessions(facts).get((node, peer))
+        if prefixes and down:
+            yield _finding(address, down.text, down.advice, down.code)
+        elif prefixes:
             yield _not_sent(address, prefixes, node, peer, session)
         elif Reason.NO_NEXT_HOP in verdict.filter_reasons:
             yield _no_next_hop(address, node, peer)
@@ -62,17 +66,15 @@ def _obstacles(key: str, address: IPAddress, announcing: Announcers, facts: Fact
     yield from (_not_offered(address, claim.peer, facts) for claim in announcing.evidence.confirmed if claim.peer)
 
 
-def _sessions_meant_for(key: str, facts: Facts) -> Iterator[tuple[str, str, VerdictStatus, PeerStatus | None]]:
+def _sessions_meant_for(key: str, facts: Facts) -> Iterator[tuple[str, str, VerdictStatus, PeerStatus]]:
     """Yield the node, the BGPPeer, the speaker's verdict on the Service, and the state of the session."""
     for node, bgp in bgp_reports(facts).items():
         for peer, verdict in bgp.services.get(key, {}).items():
             if verdict.reason in {Reason.BGP_ANNOUNCED, Reason.FAMILY_NOT_CARRIED, Reason.NO_NEXT_HOP}:
-                yield node, peer, verdict, bgp.peers.get(peer)
+                yield node, peer, verdict, bgp.peers[peer]
 
 
-def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: PeerStatus | None) -> Finding | None:
-    if session is None or not session.up:
-        return _finding(address, f"the session between {node} and {peer} is down", "", "LB042")
+def _not_sent(address: IPAddress, prefixes: list[str], node: str, peer: str, session: PeerStatus) -> Finding | None:
     if can_send_any(session, prefixes):
         return None
     family = f"IPv{address.version} unicast"

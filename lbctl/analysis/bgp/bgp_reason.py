@@ -11,7 +11,7 @@ from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
 from lbctl.analysis.bgp.peers import down as down_sessions
-from lbctl.analysis.findings import Finding, down_reason, session_down
+from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, Routes
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
 from lbctl.analysis.services import endpoints
@@ -64,17 +64,11 @@ def reported(key: str, facts: Facts) -> Cause | None:
 
 def sessions_down(key: str, facts: Facts) -> list[Finding]:
     """Return a finding for each session that should carry a Service's routes, but is down."""
-    findings = []
+    wanted = {(claim.node, claim.peer) for claim in announcers(key, facts).evidence.session_down}
     for node, bgp in bgp_reports(facts).items():
-        for peer, verdict in bgp.services.get(key, {}).items():
-            session = bgp.peers.get(peer)
-            is_up = session is not None and session.up
-            if verdict.prefixes and not is_up:
-                diagnosed = down_sessions(facts).get((node, peer))
-                findings.append(diagnosed or session_down(node, peer, down_reason(session), session))
-    unqueried = {(claim.node, claim.peer) for claim in announcers(key, facts).evidence.session_down}
-    findings += [finding for session, finding in down_sessions(facts).items() if session in unqueried]
-    return findings
+        verdicts = bgp.services.get(key, {})
+        wanted.update((node, peer) for peer, verdict in verdicts.items() if verdict.prefixes)
+    return [finding for session, finding in down_sessions(facts).items() if session in wanted]
 
 
 def peers_without_advertisement(service: Service, facts: Facts) -> str:

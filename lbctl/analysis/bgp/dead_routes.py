@@ -20,14 +20,14 @@ from speaker.bgp.peers.neighbors import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
 _TIMERS: Final = f"Or use BFD, or set the BGPPeer's spec.holdTime to {RECOMMENDED_HOLD_TIME_S}s."
 
 
-def hold_time_s(peer: Peer, facts: Facts) -> float:
+def hold_time_s(peer: Peer, facts: Facts, default_s: int = HOLD_TIME_S) -> float:
     """Return the longest hold time that a BGPPeer's sessions have negotiated, or else its own. Without one it is infinite."""
     negotiated: list[float] = []
     for bgp in bgp_reports(facts).values():
         session = bgp.peers.get(peer.name)
         if session is not None and session.up and session.hold_time_s is not None:
             negotiated.append(session.hold_time_s)
-    configured = HOLD_TIME_S if peer.hold_time_s is None else peer.hold_time_s
+    configured = default_s if peer.hold_time_s is None else peer.hold_time_s
     return max(seconds or math.inf for seconds in negotiated or [configured])
 
 

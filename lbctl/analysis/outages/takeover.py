@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from config.model import NodeName, ServiceKey
+from lbctl.analysis.bgp import dead_routes, peers, route_failover
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.limits import Cause
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, NodesByPeer
@@ -16,6 +18,7 @@ from lbctl.documents.trees import at
 from lbctl.facts.model import Facts
 from metallb_py.status.bgp import BfdStatus
 from speaker.bgp.peers.model import Bfd, Peering
+from speaker.bgp.peers.neighbors import HOLD_TIME_S
 from speaker.decide import plan, serving, sharing
 from speaker.decide.world import World
 
@@ -45,15 +48,10 @@ class Takeovers:
 
     def __init__(self, facts: Facts, world: World, default_hold_time_s: int | None = None) -> None:
         self._facts = facts
-        self._hold_times_s: dict[str, int] = {}
-        if default_hold_time_s is not None:
-            unset = (peer.name for peer in world.cluster.config.peers if peer.hold_time_s is None)
-            self._hold_times_s = dict.fromkeys(unset, default_hold_time_s)
+        self._default_hold_time_s = default_hold_time_s or HOLD_TIME_S
         self._elections = ElectionSimulator(facts)
         self._routes = BgpSimulator().decide(facts, world)
-        self._sessions_down: set[tuple[str, str]] = set()
-        for node, bgp in facts.sections(lambda status: status.bgp).items():
-            self._sessions_down.update((node, peer) for peer, session in bgp.peers.items() if not session.up)
+        self._sessions_down = peers.down(facts)
         self.now = {
             key: Announcers(plan.decide(service, world).winner, self._established(self._routes.of(key)))
             for key, service in world.services.items()
@@ -106,21 +104,18 @@ class Takeovers:
         peer = f"BGPPeer {peering.peer}"
         bfd = self._facts.speaker(node).bfd or BfdStatus()
         if peering.bfd is None:
-            return Cause(self._hold_time(node, peering), f"{peer} has no BFD", _USE_BFD)
+            return Cause(self._hold_time(peering), f"{peer} has no BFD", _USE_BFD)
         if bfd.problem or peering.peer in bfd.down:
-            return Cause(self._hold_time(node, peering), f"BFD with {peer} is down", "Repair BFD; `lbctl doctor` says how.")
+            return Cause(self._hold_time(peering), f"BFD with {peer} is down", "Repair BFD; `lbctl doctor` says how.")
         detection_s = _detection_s(peering.bfd, bfd)
         outage = limits.up_to(detection_s + limits.MARGIN_S)
         return Cause(outage, f"BFD with {peer} waits {detection_s:g} s", "Shorten the BFD timers, on the router too.")
 
-    def _hold_time(self, node: NodeName, peering: Peering) -> limits.Outage:
-        """Return the outage until the hold time ends. The router may have negotiated a shorter one, or with 0 none."""
-        hold_time_s = self._hold_times_s.get(peering.peer, peering.neighbor.hold_time_s)
-        bgp = self._facts.speaker(node).bgp
-        session = None if bgp is None else bgp.peers.get(peering.peer)
-        if session is not None and session.hold_time_s is not None:
-            hold_time_s = session.hold_time_s
-        return limits.up_to(hold_time_s + limits.MARGIN_S) if hold_time_s else limits.UNTIL_REPAIR
+    def _hold_time(self, peering: Peering) -> limits.Outage:
+        """Return the outage until the hold time ends."""
+        peer = route_failover.peers_by_name(self._facts)[peering.peer]
+        hold_time_s = dead_routes.hold_time_s(peer, self._facts, self._default_hold_time_s)
+        return limits.up_to(hold_time_s + limits.MARGIN_S) if hold_time_s < math.inf else limits.UNTIL_REPAIR
 
 
 def _detection_s(configured: Bfd, reported: BfdStatus) -> float:
