@@ -93,7 +93,7 @@ def http_route(raw: RawObject) -> HTTPRoute:
 
 
 def _key(reference: Tree, namespace: str) -> str:
-    return f"{at(reference, 'namespace', namespace)}/{at(reference, 'name', '')}"
+    return f"{at(reference, 'namespace', '') or namespace}/{at(reference, 'name', '')}"
 
 
 def _parent(reference: Tree, namespace: str) -> Parent:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 
 from config.codes import CODES
@@ -11,10 +11,8 @@ from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause
 from lbctl.analysis.requests.path import FollowedRoute, follow_each
 from lbctl.applications import Applications
 from lbctl.facts.model import Environment, Facts
-from lbctl.routes.controllers import controller_of, published_services
-from lbctl.routes.matching import entries_of
-from lbctl.routes.model import Backend, Entry, HTTPRoute, Ingress, Route, Routing
-from metallb_py.kube.objects import Service
+from lbctl.routes.controllers import published_services
+from lbctl.routes.model import Backend, HTTPRoute, Ingress, Route
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,17 +31,11 @@ def route_paths(facts: Facts, applications: Applications, ours: Container[Servic
     """Yield all routes except those inside a mesh. `ours` are the Services of this installation."""
     routing = replace(applications.routing, ingresses=applications.ingresses)
     facts = replace(facts, environment=Environment(pods=applications.pod_settings))
-    fronts: dict[str, Sequence[Service]] = {}
     for followed in follow_each(replace(applications.survey, routing=routing, routes=routing.routes), facts):
         route = followed.route
         if isinstance(route, HTTPRoute) and {parent.kind for parent in route.parents} == {"Service"}:
             continue
-        services: list[Service] = []
-        for entry in entries_of(route, routing):
-            if str(entry) not in fronts:
-                fronts[str(entry)] = _front(entry, routing, facts)
-            services += fronts[str(entry)]
-        keys = dict.fromkeys(ServiceKey(service.key) for service in services)
+        keys = dict.fromkeys(ServiceKey(service.key) for controller in followed.controllers for service in controller.services)
         controllers = tuple(key for key in keys if key in ours)
         logins = tuple(ServiceKey(login.key) for login in followed.logins if _has_pods(login, facts))
         gaps = [_not_followed(part) for part in _foreign_parts(route)]
@@ -55,11 +47,6 @@ def route_paths(facts: Facts, applications: Applications, ours: Container[Servic
         yield RoutePath(other.kind, other.key, (_not_followed(f"the kind {other.kind}"),))
 
 
-def _front(entry: Entry, routing: Routing, facts: Facts) -> Sequence[Service]:
-    """An Ingress without a published address counts as broken. Many Gateways have none, and no IngressRoute has."""
-    return published_services(entry, facts) if isinstance(entry, Ingress) else controller_of(entry, routing, facts).services
-
-
 def _has_pods(login: Backend, facts: Facts) -> bool:
     service = facts.service(login.key)
     return login.kind == "Service" and service is not None and service.spec.type != "ExternalName"
@@ -67,6 +54,9 @@ def _has_pods(login: Backend, facts: Facts) -> bool:
 
 def _assumptions(followed: FollowedRoute, facts: Facts) -> Iterator[str]:
     """Yield what the forecast of a route leaves out."""
+    route = followed.route
+    if isinstance(route, Ingress) and followed.controllers[0].services and not published_services(route, facts):
+        yield "Ingresses that show no Service's IP: their clients are assumed to use that of the controller's Service"
     for login in followed.logins:
         if not _has_pods(login, facts):
             yield f"the login service {login}: it leads to no known Pod"

@@ -99,6 +99,7 @@ class FollowedRoute:
     """The sections of a route behind its controller's Service. `opaque` names the settings that could not be read."""
 
     route: Route
+    controllers: tuple[Controller, ...]
     sections: tuple[Section, ...]
     logins: tuple[Backend, ...]
     opaque: tuple[str, ...]
@@ -249,7 +250,8 @@ class _Walk:
         if not any(hop.state is State.FAIL for hop in hops):
             hops += rules.choice(survey)
             hops += rules.application(route)
-        return FollowedRoute(route, (self._section(route, hops), *asked.values(), *behind), tuple(asked), tuple(opaque))
+        sections = (self._section(route, hops), *asked.values(), *behind)
+        return FollowedRoute(route, tuple(controllers), sections, tuple(asked), tuple(opaque))
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:
         """A route's conditions do not say which of its rules they are about."""

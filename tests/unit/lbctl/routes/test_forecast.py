@@ -15,6 +15,8 @@ from tests.unit.lbctl.routes.sites import (
     gateway,
     gateway_class,
     http_route,
+    ingress,
+    ingress_class,
     ingress_route,
     middleware,
     parsed_pods,
@@ -124,3 +126,20 @@ def test_a_route_includes_its_login_service(middlewares, outage, because):
     (row,) = [row for row in predicted.rows if row.subject.kind == "IngressRoute"]
     assert str(row.loss.outage) == outage
     assert because in " ".join((row.because, *unchecked(predicted)))
+
+
+@pytest.mark.parametrize("address", ["192.0.2.101", "127.0.0.1"])
+def test_an_ingress_that_shows_another_address_is_followed_through_its_controllers_service(address):
+    site = SiteBuilder()
+    site.load_balancer("traefik")
+    site.service("shop", on=["n2"], owner="StatefulSet")
+    routing = routing_of(ingress_class(), ingress(address=address))
+    predicted = forecast(site.facts(), replace(site.applications(), routing=routing, ingresses=routing.ingresses))
+    (loss,) = (row.loss for row in predicted.rows if row.subject.kind == "Ingress")
+    assert (loss.node, str(loss.outage)) == ("n2", "until repair")
+    assert any("clients are assumed" in reason for reason in unchecked(predicted))
+
+
+def test_a_backend_with_an_empty_namespace_is_in_that_of_its_route():
+    (loss,) = route_rows(ingress_route(services=[{"name": "shop", "namespace": "", "port": 80}])).values()
+    assert loss.outage.seconds == 1.5
