@@ -91,8 +91,6 @@ class _Allocation:
     pool: str | None
     reason: str = ""
     detail: str = ""
-    warnings: Mapping[str, str] = field(default_factory=dict)
-    """A message for each reason."""
     by: str = ""
 
 
@@ -112,9 +110,6 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
     if not address.addresses:
         unallocated = _without_address(key, address, facts, prediction)
         return with_causes(_with_spec(unallocated, view), (), facts)
-    planned = prediction.allocated.get(ServiceKey(key))
-    if report is None and facts.has_all_config and planned is not None:
-        address = replace(address, warnings={reason.value: text for reason, text in planned.warnings})
     announcing_nodes = announcers(key, facts)
     subject = Subject(key, view, _parsed(address.addresses), announcing_nodes)
     if not announcing_nodes and not announcing_nodes.known:
@@ -124,8 +119,18 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
     reason, detail = _reason(key, announcing_nodes, prediction, speakers)
     if not announcing_nodes:
         reason, detail = _why_unannounced(key, announcing_nodes, reason, detail, facts)
-    explanation = _with_address(subject, address, reason, detail, facts)
+    explanation = _with_address(subject, address, reason, detail, facts, prediction)
     return with_causes(explanation, service_causes.find(subject, facts), facts)
+
+
+def address_warnings(key: str, facts: Facts, prediction: Prediction) -> Mapping[str, str]:
+    """Return the controller's warnings about a Service's IPs by reason: from its /status, or else as predicted."""
+    if report := facts.allocation(key):
+        return report.warnings
+    planned = prediction.allocated.get(ServiceKey(key))
+    if planned is None or not facts.has_all_config:
+        return {}
+    return {reason.value: text for reason, text in planned.warnings}
 
 
 def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail: str, facts: Facts) -> tuple[str, str]:
@@ -213,7 +218,7 @@ def _address(view: objects.Service | None, report: AllocationStatus | None, spea
     pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
     allocation = _Allocation(_ingress(view), pool, by="Service")
     if report is not None:
-        return replace(allocation, reason=report.reason, detail=report.detail, warnings=report.warnings, by="the controller")
+        return replace(allocation, reason=report.reason, detail=report.detail, by="the controller")
     assigned = condition(view, ADDRESS_ASSIGNED)
     if assigned is not None:
         return replace(allocation, reason=assigned.reason, detail=assigned.message, by="condition AddressAssigned")
@@ -223,9 +228,7 @@ def _address(view: objects.Service | None, report: AllocationStatus | None, spea
 def _reported_address(report: AllocationStatus | None, speaker: ElectionStatus | None) -> _Allocation:
     """Return the addresses of a Service that only the daemons show."""
     if report is not None:
-        return _Allocation(
-            tuple(report.addresses), report.pool, report.reason, report.detail, report.warnings, "the controller"
-        )
+        return _Allocation(tuple(report.addresses), report.pool, report.reason, report.detail, "the controller")
     assert speaker is not None
     if speaker.addresses:
         return _Allocation(tuple(speaker.addresses), None)
@@ -406,7 +409,9 @@ def _by_bgp(announcing_nodes: Announcers) -> str:
     return "; ".join(f"advertised to {peer} by {' and '.join(nodes)}" for peer, nodes in announcing_nodes.routers.items())
 
 
-def _with_address(subject: Subject, address: _Allocation, reason: str, detail: str, facts: Facts) -> Explanation:
+def _with_address(
+    subject: Subject, address: _Allocation, reason: str, detail: str, facts: Facts, prediction: Prediction
+) -> Explanation:
     key = subject.key
     announcing_nodes = subject.announcers
     names = " and ".join(announcing_nodes.layer2)
@@ -432,7 +437,7 @@ def _with_address(subject: Subject, address: _Allocation, reason: str, detail: s
         advice = "No speakers are installed, so another program must advertise the IP. Test that with `lbctl probe`."
         findings = []
         warnings = [Finding("LB030", detail, advice)]
-    for why, text in address.warnings.items():
+    for why, text in address_warnings(key, facts, prediction).items():
         rest += f" Warning: {text}."
         code = codes.of_reason(why)
         if code is None:

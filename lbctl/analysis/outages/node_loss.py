@@ -22,6 +22,11 @@ _EXPLAIN: Final = {
     "HTTPRoute": "Run `lbctl explain httproute/NAME`.",
     "IngressRoute": "Run `lbctl explain ingressroute/NAME`.",
 }
+_OFF_LINK: Final = Cause(
+    limits.UNKNOWN,
+    "failover is not checked for an IP outside the nodes' subnets (LB009)",
+    "Check that the router resolves the IP by ARP or NDP on the nodes' link. A route to one node cannot fail over.",
+)
 
 
 class NodeLoss:
@@ -43,6 +48,8 @@ class NodeLoss:
             return last_pods
         service = self._site.world.services[key]
         causes: list[Cause] = []
+        if key in self._site.off_link:
+            causes.append(_OFF_LINK)
         if key in self.successors:
             causes += self._of_takeover(service, self._announcers[key], self.successors[key])
         if key in self._pods.services and service.policy is TrafficPolicy.CLUSTER:

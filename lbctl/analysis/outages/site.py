@@ -8,13 +8,15 @@ from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
 from config.values import parse_address
+from controller.decide.reason import Reason
+from lbctl.analysis.explain.explanation import address_warnings
 from lbctl.analysis.outages.features import features_of
 from lbctl.analysis.outages.last_pods import LastPods
 from lbctl.analysis.outages.limits import API_RETURN, Weakness
 from lbctl.analysis.outages.outbidding import Outbidding
 from lbctl.analysis.outages.switch import metallb_features
 from lbctl.analysis.planners.bgp_routes import with_bgp
-from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
+from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class, predict
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
 from speaker.avoidance.endpoint_slices import endpoints_in, pod_name
@@ -46,6 +48,10 @@ class Site:
         self.ready: dict[ServiceKey, dict[str | None, list[Endpoint]]] = defaultdict(dict)
         """The ready endpoints, by Service and node."""
         self.forwarded_ips = _forwarded_ips(facts)
+        self.off_link = {
+            key for key in self.services if Reason.OUTSIDE_NETWORKS in address_warnings(key, facts, predict(facts))
+        }
+        """The Services with a layer 2 IP in no node's subnet. A router may send it to one node, whichever announces it."""
         self._pods = pods
         for key in self.services:
             for endpoint in endpoints_in(self.caches.slices_of(key)):
