@@ -648,7 +648,7 @@ _ALL: Final = (
         "LB085",
         "Fast failover has too few voters",
         "Pods are marked only if more than half of all speakers vote that their node is dead.",
-        "Bring back the nodes that are down. Run at least three speakers, all with --fast-failover and memberlist.",
+        "Run at least three speakers, all with --fast-failover and memberlist.",
         Symptom.NONE,
     ),
     Code(

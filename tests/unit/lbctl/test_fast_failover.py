@@ -71,3 +71,10 @@ def test_a_warning_about_steering_does_not_say_that_it_works() -> None:
     results = run_checks(a_cluster(a_pod("speaker", "n1"), statuses=(status,)))
     (result,) = (result for result in results if result.claim == "traffic steering works on every node")
     assert (result.status, result.title) == ("WARN", "traffic steering is off or limited on some nodes")
+
+
+@pytest.mark.parametrize(("ready", "advice"), [([True, True], "Run at least three"), ([True, True, False], "Bring back")])
+def test_only_a_cluster_that_has_lost_a_speaker_is_told_to_bring_it_back(ready: list[bool], advice: str) -> None:
+    pods = [a_pod("speaker", f"n{number}", ready=one, arguments=("--fast-failover",)) for number, one in enumerate(ready, 1)]
+    (result,) = (one for one in run_checks(a_cluster(*pods)) if one.claim == "fast failover can act")
+    assert [warning.remedy.startswith(advice) for warning in result.warnings] == [True]
