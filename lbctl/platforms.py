@@ -109,9 +109,9 @@ class Platform:
 
     @property
     def may_have_old_cilium(self) -> bool:
-        """Whether too little is known to rule that obstacle out."""
-        has_unknown_version = self.cni == CILIUM and self.lacks_kube_proxy and self.cni_version is None
-        return has_unknown_version or not self.has_seen_pods
+        """Whether too little is known to rule that obstacle out. Cilium can also replace a kube-proxy that still runs."""
+        is_known_to_be_new = self.cni_version is not None and self.cni_version >= CILIUM_MIN
+        return (self.cni == CILIUM and not is_known_to_be_new) or not self.has_seen_pods
 
 
 def judge(nodes: Sequence[Object | Node], pods: PodImages | None) -> Platform:
@@ -125,7 +125,7 @@ def judge(nodes: Sequence[Object | Node], pods: PodImages | None) -> Platform:
     versions: list[Version | None] = []
     for name, images in pods or ():
         daemon_set, _, _ = name.rpartition("-")
-        if "kube-proxy" in name:  # A static Pod's name ends with that of its node.
+        if name.startswith("kube-proxy-"):  # A static Pod's name ends with that of its node.
             has_kube_proxy = True
         elif daemon_set in _AGENTS:
             cni = _AGENTS[daemon_set]

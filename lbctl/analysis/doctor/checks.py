@@ -159,7 +159,12 @@ CHECKS: Final = (
     Check("cluster", "no node is in maintenance", cluster.check_maintenance),
 )
 _PLATFORM: Final = Check(
-    "cluster", "the platform suits the recommended install", cluster.check_platform, before=True, advisory=True
+    "cluster",
+    "the platform suits the recommended install",
+    cluster.check_platform,
+    before=True,
+    advisory=True,
+    untestable=cluster.unseen_proxy,
 )
 """It runs only before an installation. Afterwards, the speakers test the platform themselves."""
 

@@ -28,6 +28,7 @@ def node(kubelet="v1.34.1", labels=None, k3s_arguments=None):
         (node(), ["kube-flannel-ds-x7k2p"], False),
         (node(), ["calico-node-x7k2p", "kube-proxy-b4n8c"], False),
         (node(), ["calico-node-x7k2p"], True),
+        (node(), ["calico-node-x7k2p", "pushprox-kube-proxy-client-b4n8c"], True),
         (node(), ["kube-router-x7k2p"], True),
         (node(), ["ovnkube-node-x7k2p"], True),
         (node(), ["cilium-operator-5d9f-x7k2p"], False),
@@ -59,7 +60,7 @@ def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document,
     platform = judge([document], pods)
     assert obstacle in platform.obstacle
     assert bool(platform.obstacle) == bool(obstacle)
-    assert platform.may_have_old_cilium == (tag == "latest")
+    assert platform.may_have_old_cilium == (tag != "v1.19.0")
 
 
 @pytest.mark.parametrize(
@@ -73,3 +74,4 @@ def test_the_checks_before_an_install_share_the_judgement(tag, others, codes):
     facts = replace(a_cluster(node()), environment=Environment(pods=pods, proxy={"mode": "ipvs"}))
     results = run_checks(facts, before=True)
     assert [finding.code for result in results for finding in (*result.findings, *result.warnings)] == codes
+    assert any("whether Cilium replaces kube-proxy" in gap for result in results for gap in result.not_checked) == bool(others)
