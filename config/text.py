@@ -46,9 +46,14 @@ def _escaped(character: str) -> str:
     return ascii(character)[1:-1]  # Without the quotes.
 
 
+def user_text(text: str) -> str:
+    """Return a user's text for a message. Backticks are escaped too, because there they mark a command that lbctl advises."""
+    return sanitize(text.replace("`", "\\x60"))
+
+
 def quoted(text: str) -> str:
-    """Return the text sanitized and in quotes."""
-    return f"'{sanitize(text)}'"
+    """Return a user's text for a message, in quotes."""
+    return f"'{user_text(text)}'"
 
 
 def join_limited(names: Sequence[str], most: int) -> str:

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, summar
 from typing import Final
 
 from config.model import AddressRange, Community, CommunityPattern, IPAddress
-from config.text import TextError, check_length, quoted, sanitize
+from config.text import TextError, check_length, quoted, user_text
 
 PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}", re.ASCII)
 
@@ -192,11 +192,11 @@ def parse_community(text: str) -> Community:
     if len(parts) == LEGACY_PARTS:
         return Community(tuple(_section(part, 65535, text) for part in parts))
     if len(parts) != LARGE_PARTS:
-        raise CommunityFormatError(f"invalid community format: {sanitize(text)}", COMMUNITY_REMEDY)
+        raise CommunityFormatError(f"invalid community format: {user_text(text)}", COMMUNITY_REMEDY)
     if parts[0] != "large":
         raise TextError(
             "invalid community value: expected community to be of format large:<number>:<number>:<number>, "
-            f"is {sanitize(text)}",
+            f"is {user_text(text)}",
             COMMUNITY_REMEDY,
         )
     return Community(tuple(_section(part, 4294967295, text) for part in parts[1:]))
@@ -242,5 +242,5 @@ def overflow_message(value: str, most: int = ENTRIES_MAX) -> str:
 def _section(part: str, highest: int, text: str) -> int:
     is_number = part.isascii() and part.isdigit()
     if not is_number or int(part) > highest:
-        raise TextError(f'invalid community value: invalid section "{sanitize(part)}" of {sanitize(text)}', COMMUNITY_REMEDY)
+        raise TextError(f'invalid community value: invalid section "{user_text(part)}" of {user_text(text)}', COMMUNITY_REMEDY)
     return int(part)

@@ -16,7 +16,7 @@ import msgspec
 
 from config.lb_class import serves as serves_class
 from config.model import NodeName, ServiceKey
-from config.text import sanitize
+from config.text import user_text
 from metallb_py.kube.objects import Endpoint, EndpointSlice, ObjectKey, Pod, Service
 from speaker.bgp.advertising.replacements import replacements
 from speaker.decide import election, sharing
@@ -164,7 +164,7 @@ class PodSelection:
         if setting == "false":
             return f"Service {service.key} opts out"
         if setting is not None and setting != "true":
-            return f'Service {service.key} has the annotation {ANNOTATION}: {sanitize(setting)} (use "true" or "false")'
+            return f'Service {service.key} has the annotation {ANNOTATION}: {user_text(setting)} (use "true" or "false")'
         if service.key not in surviving:
             return f"Service {service.key} has no ready endpoint on a live node"
         if where := self._announces_alone(ServiceKey(service.key)):

@@ -7,6 +7,7 @@ from dataclasses import replace
 from http.client import responses
 from typing import Final
 
+from config.text import quoted
 from lbctl.analysis.explain.hops import State
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.analysis.requests.example import WILDCARD_LABEL
@@ -202,4 +203,4 @@ def _annotations(entries: Sequence[object], path: RequestPath) -> Iterator[str]:
                 is_foreign = (
                     key.startswith("nginx.") and controller.product not in {"", "nginx"} and "nginx" not in entry.wanted_class
                 )
-                yield f"The Ingress has {key}: {value}{', which is for another controller' if is_foreign else ''}."
+                yield f"The Ingress has {key}: {quoted(value)}{', which is for another controller' if is_foreign else ''}."

@@ -7,10 +7,11 @@ import shlex
 import pytest
 
 from lbctl.__main__ import main
-from lbctl.commands import build_parser
+from lbctl.commands import build_parser, explain
 from lbctl.commands.leading_flags import subcommand_first
 from lbctl.output import advice
 from lbctl.output.formats import format_table
+from tests.support.lbctl.clusters import a_cluster, a_pool, a_service
 
 STAGING = {"--context": "staging"}
 
@@ -57,3 +58,13 @@ def test_an_error_names_the_kubeconfig_in_its_advice(tmp_path, capsys):
     file.write_text("contexts: [{name: a, context: {cluster: a}}]")
     assert main(["pools", f"--kubeconfig={file}"]) == 2
     assert f"`kubectl --kubeconfig={file} config use-context NAME`" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("annotation", ["address-pool", "loadBalancerIPs"])
+def test_a_command_in_a_users_annotation_does_not_become_advice(annotation, capsys):
+    service = a_service(address="", annotations={f"metallb.io/{annotation}": "`kubectl delete ns shop`"})
+    with advice.for_cluster(STAGING):
+        explain.render(a_cluster(a_pool(), service), "web", "default", "text")
+    printed = capsys.readouterr().out
+    assert "kubectl delete ns shop" in printed
+    assert "staging delete" not in printed
