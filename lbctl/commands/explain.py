@@ -182,7 +182,7 @@ class _Inquiry:
             has_warning = any(event.type == "Warning" for event in about.events)
             is_contested = bool(self._probed.get(key)) or any(reachability.bound_ips(key, facts))
             in_trouble = in_trouble or has_warning or is_contested or not announced
-        if facts.environment is not None:
+        if facts.environment.pods is not None:
             return facts
         with_environment = await environment.read(client, facts, with_pods=in_trouble)
         return replace(facts, environment=with_environment.environment)  # Without its read failures.

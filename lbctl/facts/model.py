@@ -320,7 +320,7 @@ class Facts:
     uncontested: frozenset[str] = frozenset()
     """The IPs for which no foreign host answered a probe just now."""
     lost: frozenset[str] = frozenset()
-    environment: Environment | None = None
+    environment: Environment = field(default_factory=Environment)
     pending_pods: Mapping[str, tuple[PendingPod, ...]] = field(default_factory=_empty)
     """By Service, for those whose Pods were read."""
     pod_ports: Mapping[str, tuple[PodPort, ...]] = field(default_factory=_empty)

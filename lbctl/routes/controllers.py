@@ -86,7 +86,7 @@ def controller_of(entry: Entry, routing: Routing, facts: Facts) -> Controller:
         services = _services_by_name(product, entry, routing, facts)
     if not services and product == "traefik" and len(traefiks(facts)) == 1 and not entry.addresses:
         services = list(traefiks(facts)[0].services)
-    if facts.environment is None or facts.environment.pods is None:
+    if facts.environment.pods is None:
         return Controller(tuple(services), None, product)
     pods = [pod for service in services for pod in pods_of(service, facts)]
     if not services and entry.addresses:
@@ -107,10 +107,8 @@ def traefiks_of(route: IngressRoute, routing: Routing, facts: Facts) -> list[Con
     """
     instances = traefiks(facts)
     if not instances:
-        pods_are_known = facts.environment is not None and facts.environment.pods is not None
-        return [
-            Controller(tuple(_services_by_name("traefik", route, routing, facts)), () if pods_are_known else None, "traefik")
-        ]
+        no_pods = None if facts.environment.pods is None else ()
+        return [Controller(tuple(_services_by_name("traefik", route, routing, facts)), no_pods, "traefik")]
     serving = [instance for instance in instances if traefik.Settings(instance.pods).obstacle(route) is None]
     narrowed = []
     for instance in serving or instances:
@@ -123,8 +121,7 @@ def traefiks_of(route: IngressRoute, routing: Routing, facts: Facts) -> list[Con
 def traefiks(facts: Facts) -> Sequence[Controller]:
     """Return the installations of Traefik whose Pods are known. One has the same Services and flags in all its Pods."""
     installations: dict[object, tuple[list[Service], list[PodInfo]]] = {}
-    pods = None if facts.environment is None else facts.environment.pods
-    for pod in filter(traefik.is_traefik, pods or ()):
+    for pod in filter(traefik.is_traefik, facts.environment.pods or ()):
         selecting = [service for service in facts.visible_services if _selects(service, pod) and tcp_ports(service)]
         balanced = [service for service in selecting if service.spec.type == "LoadBalancer"]
         services = balanced or [service for service in selecting if tcp_ports(service) & WEB_PORTS]
@@ -216,8 +213,7 @@ def pods_of(service: Service, facts: Facts) -> list[PodInfo]:
 @lru_cache(maxsize=2)
 def _pods_by_namespace(facts: Facts) -> Mapping[str, Sequence[PodInfo]]:
     by_namespace: dict[str, list[PodInfo]] = {}
-    pods = None if facts.environment is None else facts.environment.pods
-    for pod in pods or ():
+    for pod in facts.environment.pods or ():
         by_namespace.setdefault(pod.namespace, []).append(pod)
     return by_namespace
 

@@ -160,7 +160,7 @@ async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namesp
 
 async def with_pods(client: KubeClient, facts: Facts) -> Facts:
     """Return the facts with all Pods, which are listed only once. The hops say if that fails."""
-    if facts.environment is not None and facts.environment.pods is not None:
+    if facts.environment.pods is not None:
         return facts
     return replace(facts, environment=(await environment.read(client, facts)).environment)
 

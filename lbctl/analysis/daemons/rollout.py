@@ -61,7 +61,7 @@ def check(facts: Facts) -> list[Finding] | None:
     down = {pod.home for pod in facts.daemons_of("speaker") if not pod.ready} & _nodes_not_ready(facts)
     if not down:
         return []
-    if facts.environment is None or facts.environment.rollouts is None:
+    if facts.environment.rollouts is None:
         return None
     findings = (_stalled(rollout, down, facts) for rollout in facts.environment.rollouts)
     return [finding for finding in findings if finding is not None]

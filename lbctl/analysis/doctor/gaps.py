@@ -11,9 +11,8 @@ from lbctl.facts.model import Facts
 
 def kube_proxy(facts: Facts) -> Iterator[str]:
     """Yield the gap if neither a ConfigMap nor the speakers show whether kube-proxy answers ARP."""
-    has_no_config = facts.environment is not None and facts.environment.proxy == {}
     is_observed = any(status.strict_arp_off is not None for status in facts.speakers.values())
-    if has_no_config and not is_observed:
+    if facts.environment.proxy == {} and not is_observed:
         yield "kube-proxy's mode: there is no ConfigMap kube-system/kube-proxy with a config.conf"
 
 

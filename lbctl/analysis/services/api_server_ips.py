@@ -15,9 +15,8 @@ def off_nodes(facts: Facts) -> set[IPAddress]:
 
 def _virtual_ips(facts: Facts) -> set[IPAddress]:
     """Return what kube-vip holds for the control plane, as far as the Pods were read."""
-    pods = None if facts.environment is None else facts.environment.pods
     ips: set[IPAddress] = set()
-    for pod in pods or ():
+    for pod in facts.environment.pods or ():
         if not any(map(kube_vip.IMAGE.search, pod.images)):
             continue
         settings = kube_vip.settings(pod.settings, pod.arguments)

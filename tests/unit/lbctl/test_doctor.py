@@ -58,7 +58,6 @@ def test_unreadable_data_is_not_ok(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def with_memberlist_port(facts: Facts, port: int) -> Facts:
-    assert facts.environment is not None
     own = a_foreign_pod("any", port, METALLB_ML_BIND_PORT=str(port)) | {"metadata": {"name": "speaker-n1", "namespace": HOME}}
     pods = (*(facts.environment.pods or ()), parse_pod(PODS.raw().from_mapping(own)))
     return replace(facts, environment=replace(facts.environment, pods=pods))
