@@ -9,7 +9,6 @@ from typing import Final
 
 from config.text import TextError, quoted
 from config.values import parse_address
-from lbctl.analysis.services.announcements import service_report
 from lbctl.facts.model import Facts
 from lbctl.options import CommandError
 
@@ -56,7 +55,7 @@ class Subject:
         """Return whether it means a Service. `ingress/web` does if a namespace `ingress` has a Service `web`."""
         if self.kind is Kind.SERVICE:
             return True
-        reported = any(service_report(self.or_service, status) is not None for status in facts.statuses)
+        reported = facts.allocation(self.or_service) is not None or bool(facts.elections(self.or_service))
         return reported or facts.service(self.or_service) is not None
 
 

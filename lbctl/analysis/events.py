@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Final
 
-from lbctl.facts.model import Event, Facts
+from lbctl.facts.model import Event, Facts, assigned_ips
 
 OUR_COMPONENTS = re.compile(r"metallb-(controller|speaker)")
 POD_REASONS = {"BackOff", "Evicted", "FailedScheduling", "OOMKilling", "Preempted"}
@@ -93,11 +93,7 @@ def _outage_text(outage_s: float | None) -> str:
 def _outage_s(event: Event, previous: str, successor: str, facts: Facts) -> float | None:
     """Return the downtime of a Service's IP during a move between two nodes; None if neither speaker recorded it."""
     _, _, key = event.object.partition(" ")
-    service = facts.service(key)
-    if service is None:
-        return None
-    ingress = service.status.load_balancer.ingress or ()
-    addresses = {entry.ip for entry in ingress}
+    addresses = set(map(str, assigned_ips(facts.service(key))))
     try:
         at = datetime.fromisoformat(event.at).timestamp()
     except ValueError:

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from config.model import IPAddress
 from config.text import TextError
 from config.values import parse_address
-from lbctl.analysis.addresses.pools import services_by_address
 from lbctl.analysis.explain import ranking
 from lbctl.analysis.explain.explanation import explain
 from lbctl.analysis.planners.prediction import compiled, predict
+from lbctl.analysis.services.sharing import services_by_address
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags

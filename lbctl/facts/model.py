@@ -18,6 +18,8 @@ from typing import Any, Final, Literal, TypeVar
 
 from msgspec import UNSET, UnsetType
 
+from config import node_addresses
+from config.model import IPAddress
 from config.networks import NETWORKS
 from config.text import join_limited
 from lbctl.facts.statuses import AnyStatus, Decoded, decode, name_of
@@ -504,6 +506,12 @@ def _unknown_sections(decoded: Iterable[Decoded]) -> Iterator[ReadFailure]:
             daemons[why].add(name_of(status))
     for why, names in daemons.items():
         yield UnknownSections(f"{join_limited(sorted(keys[why]), 5)} in /status of {join_limited(sorted(names), 3)}", why)
+
+
+def assigned_ips(service: objects.Service | None) -> tuple[IPAddress, ...]:
+    """Return the IPs in a Service's status, which may also have host names; none for an unknown Service."""
+    entries = () if service is None else service.status.load_balancer.ingress
+    return node_addresses.read(("ExternalIP", entry.ip) for entry in entries or ())
 
 
 def labels_of(views: Iterable[objects.View] | None) -> dict[str, dict[str, str]]:

@@ -10,16 +10,15 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from config.model import IPAddress, Pool, PoolName
+from config.model import Pool, PoolName
 from config.problem import Severity
-from config.text import TextError
-from config.values import parse_address
 from controller import observe
 from controller.decide.plan import Planner
 from controller.decide.reason import Reason
 from lbctl.analysis.advice import how_to_share
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled, planner_of, predict
+from lbctl.analysis.services.sharing import services_by_address
 from lbctl.facts.model import Facts
 from metallb_py.status.controller import ControllerStatus
 
@@ -51,21 +50,6 @@ class PoolUsage:
         if len(self.free_by_family) > 1:
             return ", ".join(f"{count} {family}" for family, count in self.free_by_family.items())
         return "?" if self.free is None else str(self.free)
-
-
-def services_by_address(facts: Facts) -> dict[IPAddress, list[str]]:
-    """Return the Services that use each IP."""
-    services: dict[IPAddress, list[str]] = {}
-    for service in facts.visible_services:
-        if service.spec.type != "LoadBalancer":
-            continue
-        for ingress in service.status.load_balancer.ingress or ():
-            try:
-                address = parse_address(ingress.ip)
-            except TextError:
-                continue
-            services.setdefault(address, []).append(service.key)
-    return services
 
 
 def pools(facts: Facts) -> list[PoolUsage]:

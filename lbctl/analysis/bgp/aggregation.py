@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from config import aggregation
-from config.node_addresses import read as addresses_in
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, assigned_ips
 from metallb_py.kube import objects
 
 
@@ -20,8 +19,7 @@ def warnings(services: Iterable[objects.Service], facts: Facts) -> list[Finding]
     config = compiled(facts).config
     findings = []
     for service in local:
-        ingress = service.status.load_balancer.ingress or ()
-        addresses = addresses_in(("ExternalIP", entry.ip) for entry in ingress)
+        addresses = assigned_ips(service)
         pool = config.pool_of(addresses)
         if pool is None:
             continue

@@ -11,7 +11,7 @@ from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, return_path, routing
 from lbctl.analysis.nodes.routing import Routing
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, assigned_ips
 
 
 def obstacles(key: str, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:
@@ -65,11 +65,9 @@ def notes(key: str, addresses: Collection[IPAddress], nodes: Iterable[str], fact
 def of_node(node: str, facts: Facts) -> Finding | None:
     """Return the first obstacle that a node has for any Service, whether or not it announces that."""
     for service in facts.visible_services:
-        for entry in service.status.load_balancer.ingress or ():
-            with suppress(ValueError):  # The entry may have a host name instead.
-                address = ip_address(entry.ip)
-                for finding in obstacles(service.key, address, [node], facts):
-                    return finding
+        for address in assigned_ips(service):
+            for finding in obstacles(service.key, address, [node], facts):
+                return finding
     return None
 
 

@@ -20,7 +20,6 @@ from config.eligibility import node_obstacle
 from config.kinds import ConfigObject
 from config.model import EXCLUDE_LABEL, IPAddress, NodeName, ObjectRef, ServiceKey
 from config.networks import NETWORKS
-from config.text import TextError
 from config.values import parse_address
 from controller import node_networks
 from controller.decide.decision import Change
@@ -35,7 +34,7 @@ from controller.gateways.requested_ips import GatewayRequests
 from controller.quotas import in_effect
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.services.announcements import live_members
-from lbctl.facts.model import Daemon, Facts, labels_of
+from lbctl.facts.model import Daemon, Facts, assigned_ips, labels_of
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.objects import RawObject
 from speaker.decide import plan
@@ -226,12 +225,8 @@ def holders(facts: Facts) -> Mapping[IPAddress, NodeName]:
     """Return the node that announces each address now; sticky elections prefer it."""
     nodes: dict[IPAddress, NodeName] = {}
     for announcement in facts.layer2 or ():
-        service = facts.service(announcement.service)
-        if service is None:
-            continue
-        for entry in service.status.load_balancer.ingress or ():
-            with contextlib.suppress(TextError):
-                nodes[parse_address(entry.ip)] = NodeName(announcement.node)
+        for address in assigned_ips(facts.service(announcement.service)):
+            nodes[address] = NodeName(announcement.node)
     return nodes
 
 

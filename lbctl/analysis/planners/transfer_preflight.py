@@ -19,7 +19,7 @@ from config.transfer import HAND_OVER_TO
 from lbctl.analysis.planners.bgp_routes import BgpSimulator
 from lbctl.analysis.planners.prediction import ElectionSimulator, planner_of
 from lbctl.analysis.services.endpoints import is_served_by_cilium
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, assigned_ips
 from metallb_py.kube import objects
 from speaker.decide import election
 from speaker.decide.world import World
@@ -124,10 +124,7 @@ class Preflight:
 
 def ips_of(service: objects.Service | None) -> tuple[str, ...]:
     """Return the IPs in a Service's status; none for a deleted Service."""
-    if service is None:
-        return ()
-    ingress = service.status.load_balancer.ingress or ()
-    return tuple(entry.ip for entry in ingress if entry.ip)
+    return tuple(map(str, assigned_ips(service)))
 
 
 def check(old: Backend, new: Backend, facts: Facts) -> Preflight:

@@ -19,11 +19,9 @@ from controller.observe import ANNOUNCED
 from controller.speaker_state import speakers_of
 from lbctl.analysis.nodes import node_health
 from lbctl.facts.model import Facts
-from lbctl.facts.statuses import AnyStatus
 from metallb_py.kube import objects
 from metallb_py.status.bgp import BgpStatus, PeerStatus
-from metallb_py.status.controller import AllocationStatus
-from metallb_py.status.layer2 import ElectionStatus, SpeakerPlan
+from metallb_py.status.layer2 import SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
 
 LIVE_STATES = frozenset({"alive", "suspect"})
@@ -51,11 +49,6 @@ class Announcers:
     def nodes(self) -> frozenset[str]:
         """The nodes that announce it in either way."""
         return frozenset(self.layer2).union(*self.routers.values())
-
-
-def service_report(key: str, status: AnyStatus) -> AllocationStatus | ElectionStatus | None:
-    """Return a Service's entry in a daemon's /status."""
-    return None if status.plan is None else status.plan.services.get(key)
 
 
 def announcers(key: str, facts: Facts) -> Announcers:

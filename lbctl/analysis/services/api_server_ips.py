@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from config import node_addresses
 from config.model import IPAddress
+from lbctl.analysis.services.reachability import node_ips
 from lbctl.facts.model import Facts
 from lbctl.migrate import kube_vip
 
 
 def off_nodes(facts: Facts) -> set[IPAddress]:
     """Return the IPs at which an API server is reached, except those of Nodes."""
-    return (_advertised_ips(facts) | _virtual_ips(facts)) - _node_ips(facts)
+    return (_advertised_ips(facts) | _virtual_ips(facts)) - node_ips(facts)
 
 
 def _virtual_ips(facts: Facts) -> set[IPAddress]:
@@ -33,12 +34,4 @@ def _advertised_ips(facts: Facts) -> set[IPAddress]:
             continue
         for endpoint in endpoint_slice.endpoints or ():
             ips.update(node_addresses.read(("InternalIP", address) for address in endpoint.addresses))
-    return ips
-
-
-def _node_ips(facts: Facts) -> set[IPAddress]:
-    ips: set[IPAddress] = set()
-    for node in facts.nodes or ():
-        entries = node.status.addresses or ()
-        ips.update(node_addresses.read((entry.type, entry.address) for entry in entries))
     return ips

@@ -1,15 +1,27 @@
-"""Finds shared IPs that different nodes announce for different Services. Pure."""
+"""Finds the Services that share an IP, and those of them that different nodes announce. Pure."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 
+from config.model import IPAddress
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.services.announcements import announcers
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, assigned_ips
 from metallb_py.kube.objects import Service
+
+
+@lru_cache(maxsize=2)
+def services_by_address(facts: Facts) -> Mapping[IPAddress, Sequence[str]]:
+    """Return the Services that use each IP."""
+    services: dict[IPAddress, list[str]] = {}
+    for service in facts.visible_services:
+        if service.spec.type != "LoadBalancer":
+            continue
+        for address in assigned_ips(service):
+            services.setdefault(address, []).append(service.key)
+    return services
 
 
 def splits(service: Service, facts: Facts) -> Iterator[Finding]:
@@ -17,26 +29,12 @@ def splits(service: Service, facts: Facts) -> Iterator[Finding]:
 
     Services with the same first IP always have one election, so they can differ only during a move.
     """
-    ips = _ips(service)
+    ips = assigned_ips(service)
     for ip in ips:
-        for sharer in _services_by_ip(facts)[ip]:
-            if _ips(sharer)[0] == ips[0]:
+        for sharer in services_by_address(facts).get(ip, ()):
+            if assigned_ips(facts.service(sharer))[0] == ips[0]:
                 continue
             ours = announcers(service.key, facts).layer2
-            theirs = announcers(sharer.key, facts).layer2
+            theirs = announcers(sharer, facts).layer2
             if ours and theirs and set(ours).isdisjoint(theirs):
-                yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {sharer.key} shares")
-
-
-def _ips(service: Service) -> list[str]:
-    ingress = service.status.load_balancer.ingress or ()
-    return [entry.ip for entry in ingress if entry.ip]
-
-
-@lru_cache(maxsize=2)
-def _services_by_ip(facts: Facts) -> Mapping[str, list[Service]]:
-    services = defaultdict(list)
-    for service in facts.services or ():
-        for ip in _ips(service):
-            services[ip].append(service)
-    return services
+                yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {sharer} shares")
