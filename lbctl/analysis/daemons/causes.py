@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import lru_cache
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import Final
 
 from config.codes import CODES
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import Finding, key_mismatches
-from lbctl.analysis.nodes import node_addresses, routing
+from lbctl.analysis.nodes import interfaces, node_addresses, routing
 from lbctl.analysis.services.announcements import LIVE_STATES
 from lbctl.facts.model import Daemon, Facts, Transition
 from lbctl.output.shell import pasteable
@@ -207,17 +207,9 @@ def _cut_off(name: str, status: SpeakerStatus) -> Finding | None:
         return Finding("LB059", f"node {name} is cut off: {lost}")
     if not gossip.address:
         return None
-    address = ip_address(gossip.address)
-    interfaces = status.interfaces or {}
-    links = {}
-    for link_name, link in interfaces.items():
-        in_subnet = any(address in ip_network(subnet) for subnet in link.subnets)
-        if in_subnet:
-            links[link_name] = link
-    has_carrier = any(link.carrier for link in links.values())
-    if links and not has_carrier:
-        return Finding("LB073", f"{', '.join(links)} of node {name} has no carrier")
-    return None
+    links = interfaces.in_subnet(status.interfaces or {}, gossip.address)
+    cause = interfaces.without_carrier(name, links)
+    return Finding("LB073", cause) if cause else None
 
 
 def _node_down(name: str, facts: Facts) -> Finding | None:

@@ -31,11 +31,18 @@ def announcing(node: str, address: str, facts: Facts) -> Interfaces:
 def facing(candidates: Interfaces, address: str) -> Interfaces:
     """Return those that clients of an IP probably use: the ones in its subnet, else those without an address, else all."""
     without_address = {name: link for name, link in candidates.items() if not link.subnets}
-    return _in_subnet(candidates, address) or without_address or candidates
+    return in_subnet(candidates, address) or without_address or candidates
 
 
-def _in_subnet(candidates: Interfaces, address: str) -> Interfaces:
+def in_subnet(candidates: Interfaces, address: str) -> Interfaces:
+    """Return those that have an address in an IP's subnet."""
     return {name: link for name, link in candidates.items() if _contains(link.subnets, address)}
+
+
+def without_carrier(node: str, links: Interfaces) -> str:
+    """Return a message if none of these interfaces of a node has a carrier."""
+    is_cut_off = bool(links) and not any(link.carrier for link in links.values())
+    return f"{', '.join(links)} of node {node} has no carrier" if is_cut_off else ""
 
 
 def macs(node: str, facts: Facts) -> frozenset[str]:
@@ -59,7 +66,7 @@ def _links(node: str, facts: Facts) -> Iterable[LinkStatus]:
 def obstacle(node: str, address: str, facts: Facts) -> Finding | None:
     """Return what keeps a node from taking an IP's traffic on every interface that clients may use."""
     announcing_on = announcing(node, address, facts)
-    used = _in_subnet(announcing_on, address) or announcing_on
+    used = in_subnet(announcing_on, address) or announcing_on
     live = {name: link for name, link in used.items() if link.carrier}
     if used and not live:
         return Finding("LB073", f"{address} is announced on {', '.join(used)} of node {node}, which has no carrier")
@@ -83,7 +90,7 @@ def drops(node: str, address: str, used: Interfaces, facts: Facts, *, from_subne
         return Finding("LB089", text).seen_at(node, sysctl)
     if version != 4:
         return None  # IPv6 has no rp_filter.
-    on_link = from_subnet or bool(_in_subnet(of_node(node, facts), address))
+    on_link = from_subnet or bool(in_subnet(of_node(node, facts), address))
     all_filter = all(_filters(link, address, on_link=on_link) for link in used.values())
     if not all_filter or return_path.is_in_effect(node, address, facts):
         return None

@@ -25,17 +25,7 @@ _MAJORITY_MIN: Final = 3
 
 def metallb_features(facts: Facts) -> Features:
     """Return MetalLB's features. Only its layer 2 elections wait for memberlist; a router detects a dead node by itself."""
-    return Features(
-        detection=Cause(limits.NO_OUTAGE),
-        slow_election=_metallb_election(facts),
-        no_avoidance=WAITS,
-        no_pod_redirects=WAITS,
-        no_cluster_ip_redirects=WAITS,
-        no_marks=WAITS,
-        narrow_scope=None,
-        steers=False,
-        unverified=(),
-    )
+    return _without_features(WAITS, Cause(limits.NO_OUTAGE), _metallb_election(facts))
 
 
 def _metallb_election(facts: Facts) -> Cause:
@@ -64,7 +54,8 @@ def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
     """Return the features of the install that `lbctl migrate plan` would choose, as far as the Nodes and Pods tell."""
     platform = platforms.judge(facts.nodes or (), [(pod.metadata.name, _images(pod)) for pod in pods])
     if platform.obstacle:
-        return _basic_features(Weakness(platform.obstacle))
+        obstacle = Weakness(platform.obstacle)
+        return _without_features(obstacle, obstacle.costs(limits.PATIENT_DETECTION))
     no_majority = None
     if len(facts.daemons_of("speaker")) < _MAJORITY_MIN:
         no_majority = Weakness("fast failover needs three nodes", "Run speakers on at least three nodes.")
@@ -83,10 +74,10 @@ def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
     )
 
 
-def _basic_features(reason: Weakness) -> Features:
+def _without_features(reason: Weakness, detection: Cause, slow_election: Cause | None = None) -> Features:
     return Features(
-        detection=reason.costs(limits.PATIENT_DETECTION),
-        slow_election=None,
+        detection=detection,
+        slow_election=slow_election,
         no_avoidance=reason,
         no_pod_redirects=reason,
         no_cluster_ip_redirects=reason,

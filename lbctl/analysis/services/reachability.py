@@ -65,14 +65,15 @@ def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Annou
             unnumbered = named and not of_family  # An interface that an L2Advertisement names needs no address.
             if in_subnet or unnumbered or address in node_ips(facts):
                 continue
-            inside = _nodes_in_subnet(address, known) - {node}
+            inside = nodes_in_subnet(address, known) - {node}
             if inside or not announcing.routers:
                 where = f" on {', '.join(sorted(named))}" if named else ""
                 hint = f", unlike {min(inside)}" if inside else ""
                 yield Finding("LB068", f"{node} announces {address}, but has no address in its subnet{where}{hint}")
 
 
-def _nodes_in_subnet(address: IPAddress, known: Mapping[str, Networks]) -> set[str]:
+def nodes_in_subnet(address: IPAddress, known: Mapping[str, Networks]) -> set[str]:
+    """Return the nodes that have an address in an IP's subnet."""
     nodes = set()
     for node, node_networks in known.items():
         if any(address in subnet for _, subnet in node_networks):
