@@ -7,6 +7,7 @@ from ipaddress import ip_network
 
 from config.model import IPAddress
 from lbctl.analysis.bgp.peers import down as down_sessions
+from lbctl.analysis.bgp.route_failover import peers_by_name
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services.announcements import Announcers, bgp_reports, can_send_any
@@ -37,8 +38,7 @@ def for_unannounced(key: str, address: IPAddress, facts: Facts) -> Finding | Non
 
 def _not_offered(address: IPAddress, peer: str, facts: Facts) -> Finding | None:
     """Return a finding if a BGPPeer's own settings leave out the family of an IP."""
-    peers = compiled(facts).config.peers
-    settings = next((candidate for candidate in peers if candidate.name == peer), None)
+    settings = peers_by_name(facts).get(peer)
     if settings is None or settings.dual_stack:
         return None
     if settings.address is None or settings.address.version == address.version:

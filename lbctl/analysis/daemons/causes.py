@@ -16,7 +16,7 @@ from config.codes import CODES
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.nodes import interfaces, node_addresses, routing
-from lbctl.analysis.services.announcements import LIVE_STATES
+from lbctl.analysis.services.announcements import LIVE_STATES, condition
 from lbctl.facts.model import Daemon, Facts, Transition
 from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Node
@@ -215,11 +215,8 @@ def _cut_off(name: str, status: SpeakerStatus) -> Finding | None:
 def _node_down(name: str, facts: Facts) -> Finding | None:
     """Return the cause if a Node is NotReady. While its kubelet reports that and its speaker answers, it explains nothing."""
     node = _nodes(facts).get(name)
-    if node is None:
-        return None
-    conditions = node.status.conditions or ()
-    ready = next((condition for condition in conditions if condition.type == "Ready"), None)
-    if ready is None or ready.status == "True":
+    ready = condition(node, "Ready")
+    if node is None or ready is None or ready.status == "True":
         return None
     if ready.status == "False" and name in facts.speakers:
         return None
@@ -258,9 +255,8 @@ def _internal_ips(node: Node) -> list[str]:
 def _ready_by_address(facts: Facts) -> Mapping[str, list[str]]:
     names: dict[str, list[str]] = {}
     for node in facts.nodes or ():
-        conditions = node.status.conditions or ()
-        states = {(condition.type, condition.status) for condition in conditions}
-        if ("Ready", "True") in states:
+        ready = condition(node, "Ready")
+        if ready is not None and ready.status == "True":
             for address in _internal_ips(node):
                 names.setdefault(address, []).append(node.metadata.name)
     return names

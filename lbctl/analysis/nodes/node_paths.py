@@ -12,6 +12,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, return_path, routing
 from lbctl.analysis.nodes.routing import Routing
 from lbctl.facts.model import Facts, assigned_ips
+from speaker.avoidance.endpoint_slices import endpoints_in
 
 
 def obstacles(key: str, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:
@@ -111,11 +112,10 @@ def _entries(node_routing: Routing, address: IPAddress, facts: Facts) -> set[str
 def _remote_endpoints(key: str, node: str, facts: Facts) -> Mapping[IPAddress, str]:
     """Return where each ready endpoint is that is not on this node."""
     places = {}
-    for endpoint_slice in facts.about(key).slices:
-        for endpoint in endpoint_slice.endpoints or ():
-            if not endpoint.is_ready or endpoint.node_name == node:
-                continue
-            for text in endpoint.addresses[:1]:  # kube-proxy uses only the first.
-                with suppress(ValueError):  # A slice may list host names.
-                    places[ip_address(text)] = endpoint.node_name or text
+    for endpoint in endpoints_in(facts.about(key).slices):
+        if not endpoint.is_ready or endpoint.node_name == node:
+            continue
+        for text in endpoint.addresses[:1]:  # kube-proxy uses only the first.
+            with suppress(ValueError):  # A slice may list host names.
+                places[ip_address(text)] = endpoint.node_name or text
     return places

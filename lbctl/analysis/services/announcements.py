@@ -123,11 +123,11 @@ def live_members(status: SpeakerStatus) -> frozenset[str] | None:
     return frozenset(member.name for member in status.gossip.members if member.state in LIVE_STATES)
 
 
-def condition(service: objects.Service | None, type_: str) -> objects.Condition | None:
-    """Return a condition of a Service."""
-    if service is None:
+def condition(view: objects.Service | objects.Node | None, type_: str) -> objects.Condition | None:
+    """Return a condition of a Service or a Node."""
+    if view is None:
         return None
-    conditions = service.status.conditions or ()
+    conditions = view.status.conditions or ()
     return next((candidate for candidate in conditions if candidate.type == type_), None)
 
 

@@ -7,6 +7,7 @@ from config.model import IPAddress
 from lbctl.analysis.services.reachability import node_ips
 from lbctl.facts.model import Facts
 from lbctl.migrate import kube_vip
+from speaker.avoidance.endpoint_slices import endpoints_in
 
 
 def off_nodes(facts: Facts) -> set[IPAddress]:
@@ -29,9 +30,6 @@ def _virtual_ips(facts: Facts) -> set[IPAddress]:
 def _advertised_ips(facts: Facts) -> set[IPAddress]:
     """Each API server lists itself as an endpoint of the Service default/kubernetes."""
     ips: set[IPAddress] = set()
-    for endpoint_slice in facts.slices or ():
-        if endpoint_slice.metadata.namespace != "default" or endpoint_slice.service_name != "kubernetes":
-            continue
-        for endpoint in endpoint_slice.endpoints or ():
-            ips.update(node_addresses.read(("InternalIP", address) for address in endpoint.addresses))
+    for endpoint in endpoints_in(facts.about("default/kubernetes").slices):
+        ips.update(node_addresses.read(("InternalIP", address) for address in endpoint.addresses))
     return ips

@@ -12,7 +12,8 @@ from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
 from lbctl.output.shell import pasteable
-from metallb_py.kube.objects import Endpoint, EndpointSlice, Service, ServicePort
+from metallb_py.kube.objects import EndpointSlice, Service, ServicePort
+from speaker.avoidance.endpoint_slices import endpoints_in
 
 CILIUM_PLACEHOLDER: Final = "192.192.192.192"
 """The only endpoint of the Service of Cilium's Ingress or Gateway. Each node passes that traffic to its own Envoy."""
@@ -20,12 +21,7 @@ CILIUM_PLACEHOLDER: Final = "192.192.192.192"
 
 def is_served_by_cilium(slices: Iterable[EndpointSlice]) -> bool:
     """Return whether these endpoints are a placeholder, whose ports and family say nothing about the Service."""
-    return any(CILIUM_PLACEHOLDER in endpoint.addresses for endpoint in _endpoints_in(slices))
-
-
-def _endpoints_in(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
-    for endpoint_slice in slices:
-        yield from endpoint_slice.endpoints or ()
+    return any(CILIUM_PLACEHOLDER in endpoint.addresses for endpoint in endpoints_in(slices))
 
 
 def summary(service: Service, addresses: Sequence[IPAddress], facts: Facts) -> str:
@@ -67,7 +63,7 @@ def is_served(service: Service, facts: Facts) -> bool:
 def terminating(service: Service, facts: Facts) -> list[str]:
     """Return the terminating Pods that still serve, each with its node. They can keep a Local Service's IP there."""
     pods = set()
-    for endpoint in _endpoints_in(facts.about(service.key).slices):
+    for endpoint in endpoints_in(facts.about(service.key).slices):
         if endpoint.conditions.terminating and endpoint.conditions.serving and endpoint.target_ref is not None:
             pods.add(f"{endpoint.target_ref.name} on {endpoint.node_name or 'no node'}")
     return sorted(pods)
@@ -75,13 +71,13 @@ def terminating(service: Service, facts: Facts) -> list[str]:
 
 def ready_nodes(service: str, facts: Facts) -> set[str | None]:
     """Return the nodes of a Service's ready endpoints."""
-    return {endpoint.node_name for endpoint in _endpoints_in(facts.about(service).slices) if endpoint.is_ready}
+    return {endpoint.node_name for endpoint in endpoints_in(facts.about(service).slices) if endpoint.is_ready}
 
 
 def odds(service: Service, version: int, facts: Facts) -> int:
     """Return n such that each ready endpoint in use gets at least one of n connections on average."""
     slices = _serving(service, facts, version)
-    by_node = Counter(endpoint.node_name for endpoint in _endpoints_in(slices) if endpoint.is_ready)
+    by_node = Counter(endpoint.node_name for endpoint in endpoints_in(slices) if endpoint.is_ready)
     if service.spec.external_traffic_policy == "Local":  # A node is chosen first, and then one of its endpoints.
         return len(by_node) * max(by_node.values(), default=0)
     return by_node.total()
@@ -89,7 +85,7 @@ def odds(service: Service, version: int, facts: Facts) -> int:
 
 def used_by(node: str, service: Service, version: int, facts: Facts) -> int:
     """Return over how many ready endpoints a node spreads the connections to an IP."""
-    ready = [endpoint for endpoint in _endpoints_in(_serving(service, facts, version)) if endpoint.is_ready]
+    ready = [endpoint for endpoint in endpoints_in(_serving(service, facts, version)) if endpoint.is_ready]
     if service.spec.external_traffic_policy == "Local":
         return sum(endpoint.node_name == node for endpoint in ready)
     return len(ready)
@@ -180,7 +176,7 @@ def advice(service: Service, facts: Facts) -> str:
         return _inspect_pods([pod.name for pod in pending], "Pending", service)
     if not facts.has_read("slices", service.key):
         return ""
-    listed = list(_endpoints_in(facts.about(service.key).slices))
+    listed = list(endpoints_in(facts.about(service.key).slices))
     if not listed:
         labels = ",".join(f"{key}={value}" for key, value in sorted(selector.items()))
         text = (
