@@ -733,6 +733,14 @@ _ALL: Final = (
         Symptom.NONE,
     ),
     Code(
+        "LB099",
+        "An ingress controller is not recognized",
+        "The speakers redirect connections to a dead node's Pods only for a known ingress controller. Others wait for fast "
+        "failover, which needs the control plane.",
+        "Annotate the controller's LoadBalancer Service with lb.metallb-py.io/ingress-controller=true.",
+        Symptom.NONE,
+    ),
+    Code(
         "LB100",
         "The client has no route",
         "The machine that ran `lbctl probe` has no route to the IP, or a router or firewall reports the IP as unreachable.",

@@ -25,6 +25,7 @@ from config.rules import (
     DIFFERENT_PODS,
     ELECTION,
     GTSM,
+    INGRESS_CONTROLLER,
     LEGACY_PREFIX,
     MAINTENANCE,
     METALLB_PREFIX,
@@ -99,6 +100,12 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
                 f"{OWN_PREFIX}fast-failover",
                 "false",
                 'Fast failover: "false" excludes its Pods; "true" includes StatefulSet Pods and Pods with volume claims.',
+            ),
+            Annotation(
+                INGRESS_CONTROLLER,
+                "true",
+                "Whether its Pods are an ingress controller, whose connections to a dead node's Pods go to other Pods. "
+                "Well-known controllers are recognized without it.",
             ),
             Annotation(
                 f"{METALLB_PREFIX}ip-allocated-from-pool", "public", "Pool that the IP was allocated from.", managed=True

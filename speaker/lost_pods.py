@@ -51,6 +51,8 @@ class Candidate(msgspec.Struct, frozen=True):
     """Whether it may have UDP flows that should survive a pause."""
     local: bool = False
     """Whether it is behind a Local Service. A mark would take that Service from its node for longer than a pause lasts."""
+    last_of_workload: bool = False
+    """Whether no live node has a ready Pod of its workload. A mark would leave a route to only that version without a Pod."""
 
 
 class _Judgement(NamedTuple):
@@ -108,11 +110,14 @@ class PodSelection:
         """Yield the dead node's ready Pods that fast failover covers, each with any reason to leave it ready."""
         selected_by: dict[tuple[str, str, str], set[ObjectKey]] = defaultdict(set)
         surviving: set[ObjectKey] = set()
+        surviving_workloads: set[tuple[str, str]] = set()
         for endpoint_slice in slices:
             for endpoint in _ready(endpoint_slice):
                 pod = endpoint.target_ref
                 if endpoint.node_name not in self._lost:
                     surviving.add(endpoint_slice.service_key)
+                    if pod is not None:
+                        surviving_workloads.add((endpoint_slice.metadata.namespace, workload_of(pod.name)))
                 elif endpoint.node_name == self._node and pod is not None and pod.kind == "Pod":
                     # The slice's namespace, not the reference's: a hand-written slice must not reach into another one.
                     identity = (endpoint_slice.metadata.namespace, pod.name, pod.uid)
@@ -126,6 +131,7 @@ class PodSelection:
                 continue
             judgements = [judge(key) for key in selecting]
             objections = (judgement.objection for judgement in judgements)
+            namespace, name, _ = identity
             yield Candidate(
                 *identity,
                 services=frozenset(keys),
@@ -133,6 +139,7 @@ class PodSelection:
                 objection=next(filter(None, objections), ""),
                 udp=any(judgement.udp for judgement in judgements),
                 local=any(judgement.local for judgement in judgements),
+                last_of_workload=(namespace, workload_of(name)) not in surviving_workloads,
             )
 
     def _judge(self, service: Service, surviving: AbstractSet[ObjectKey]) -> _Judgement:
@@ -223,6 +230,12 @@ def pod_objection(candidate: Candidate, pod: Pod) -> str:
         return ""
     what = "belongs to a StatefulSet" if in_stateful_set(pod) else "has a volume claim"
     return f'it {what} (to include it, annotate its Service with {ANNOTATION}: "true")'
+
+
+def workload_of(pod: str) -> str:
+    """Return what a Pod's name shares with the other Pods of its ReplicaSet or DaemonSet: web-6d4f8 for web-6d4f8-x7k2p."""
+    stem, _, _ = pod.rpartition("-")
+    return stem or pod
 
 
 def opts_out(service: Service) -> bool:

@@ -21,6 +21,7 @@ from lbctl.analysis.doctor.checks import run_checks
 from lbctl.analysis.doctor.framework import CheckResult, without_repeats
 from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
+from lbctl.analysis.outages import ingress_controllers
 from lbctl.analysis.planners.changes import applied
 from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import doctor_check
@@ -190,6 +191,7 @@ def run(options: argparse.Namespace) -> int:
         if not options.pre and not options.filename:
             of_routes = await survey.of_all(client, await read.routing(client, options.namespace), facts, options.namespace)
             probe_results.extend(doctor_check.results(await survey.with_secrets(client, of_routes), facts))
+            probe_results.extend(ingress_controllers.results(of_routes.routing, facts))
         return facts
 
     def show(facts: Facts) -> int:

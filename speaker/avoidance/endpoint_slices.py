@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Protocol
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
 from speaker.decide.world import World
+from speaker.lost_pods import workload_of
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
 """kube-proxy ignores a Service with this label."""
@@ -74,12 +75,6 @@ def pod_name(endpoint: Endpoint) -> str:
     """Return the name of an endpoint's Pod; empty if it is no Pod."""
     reference = endpoint.target_ref
     return reference.name if reference is not None and reference.kind == "Pod" else ""
-
-
-def workload_of(pod: str) -> str:
-    """Return what a Pod's name shares with the other Pods of its ReplicaSet or DaemonSet: web-6d4f8 for web-6d4f8-x7k2p."""
-    stem, _, _ = pod.rpartition("-")
-    return stem or pod
 
 
 class ServiceEndpoint(NamedTuple):

@@ -5,9 +5,9 @@ node. So nginx may keep connecting to 10.0.3.7:8080 on the dead node, and a redi
 
 This overrides what a program asked for, so all three parties are chosen narrowly:
 
-    client        a Pod on this node that is behind one of our LoadBalancer Services                 pod_clients.py
+    client        a Pod on this node that is known to be an ingress controller                       pod_clients.py
     lost Pod      a Pod that fast failover would set not ready, and that has no identity of its own  this module
-    replacement   a ready Pod of the same Services                                                   replacement_pods.py
+    replacement   a ready Pod of the same workload and the same Services                             replacement_pods.py
 
 Planning is slow in a large cluster. So it is repeated only for a change that matters, which relevant_services.py detects.
 """

@@ -20,7 +20,6 @@ from typing import Final, NamedTuple, TypeAlias
 from config.model import ServiceKey
 from metallb_py.kube.objects import Pod
 from speaker import lost_pods
-from speaker.avoidance.endpoint_slices import workload_of
 
 SharedSample: TypeAlias = tuple[str, bool, bool]
 """A Sample as speakers send it to each other: its fields in order, with the Nature by name."""
@@ -80,7 +79,7 @@ class Samples:
         if pod in samples:
             return samples[pod]
         for name, sample in samples.items():
-            if sample.has_owner and workload_of(name) == workload_of(pod):
+            if sample.has_owner and lost_pods.workload_of(name) == lost_pods.workload_of(pod):
                 return sample
         return None
 

@@ -117,7 +117,7 @@ class Marker:
         if candidate.objection:
             self._outcome.skipped[key] = candidate.objection
             return
-        false_mark_harms = candidate.udp or candidate.local
+        false_mark_harms = candidate.udp or candidate.local or candidate.last_of_workload
         if false_mark_harms and self._mark.may_be_paused:
             self._outcome.deferred = True
             return

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 import pytest
 
+from config.rules import INGRESS_CONTROLLER
 from lab.faults.model import ApiStop, LinkDown, Loss
 from lab.harness.site import apply_manifests
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
@@ -53,7 +54,7 @@ async def deploy(stage: Stage) -> None:
     """The web servers play the ingress controller. `app` is stateless, `peers` is headless, and `db` is a StatefulSet."""
     await stage.add_layer2_pool("default", addresses=["192.168.20.20/32", "2001:db8:20::20/128"])
     await stage.add_web_servers()
-    await stage.create_service("ingress", externalTrafficPolicy="Local", **DUAL_STACK)
+    await stage.create_service("ingress", {INGRESS_CONTROLLER: "true"}, externalTrafficPolicy="Local", **DUAL_STACK)
     for app, spec in (("app", {}), ("peers", {"clusterIP": "None"}), ("db", {})):
         await stage.create_service(app, type="ClusterIP", selector={"app": app}, **DUAL_STACK, **spec)
     for app in ("app", "peers"):

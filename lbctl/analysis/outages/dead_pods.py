@@ -20,8 +20,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from config.codes import CODES
 from config.model import NodeName, ServiceKey
 from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.ingress_controllers import is_unrecognized
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.switch import WAITS
@@ -89,7 +91,7 @@ class DeadPods:
         survivors = self._site.world.services[controller].ready_nodes.keys() - {self._node}
         if survivors:
             # A speaker redirects for a limited number of client Pods, so the node with the most is the worst case.
-            fullest = max(sorted(survivors), key=self._site.load_balancers_on.__getitem__)
+            fullest = max(sorted(survivors), key=self._site.ingress_controllers_on.__getitem__)
             weakness = self._why_no_pod_redirect(key, port_name, controller, self._pod_redirects_on(fullest))
         return self._causes(key, weakness, self._features.no_pod_redirects or self._why_out_of_scope(key))
 
@@ -158,6 +160,8 @@ class DeadPods:
         service = self._site.services[key]
         if service.is_headless:
             return Weakness(f"{self._name(key)} is headless", _RETRY)
+        if is_unrecognized(self._site.services[controller], self._site.services.values()):
+            return Weakness(f"{self._name(controller)} is not known to be an ingress controller (LB099)", CODES["LB099"].remedy)
         for name in pods:
             if why_skipped := redirects.skipped.get(f"{service.metadata.namespace}/{name}"):
                 return Weakness(self._with_service_name(key, why_skipped), _RETRY)

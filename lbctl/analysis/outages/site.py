@@ -20,6 +20,7 @@ from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class, pred
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
 from speaker.avoidance.endpoint_slices import endpoints_in, pod_name
+from speaker.avoidance.pod_clients import is_ingress_controller
 from speaker.avoidance.pod_ips import PodIpPlanner
 from speaker.decide.failover_scope import Scope
 from speaker.lost_pods import DNS_PORT
@@ -44,7 +45,8 @@ class Site:
         self.api_servers = {node for node in self.nodes if self.caches.stores.runs_api_server(node)}
         self.dns = [key for key, service in self.services.items() if _is_cluster_dns(service)]
         self.pod_table = PodIpPlanner(self.caches, Scope.ALL, lb_class(facts), self.caches.failures.isolate)
-        self.load_balancers_on = Counter(node for service in self.world.services.values() for node in service.ready_nodes)
+        controllers = [service for key, service in self.world.services.items() if is_ingress_controller(self.services[key])]
+        self.ingress_controllers_on = Counter(node for service in controllers for node in service.ready_nodes)
         self.ready: dict[ServiceKey, dict[str | None, list[Endpoint]]] = defaultdict(dict)
         """The ready endpoints, by Service and node."""
         self.forwarded_ips = _forwarded_ips(facts)

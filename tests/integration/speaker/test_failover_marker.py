@@ -129,13 +129,16 @@ async def test_a_pod_that_another_speaker_marks_at_the_same_time_is_no_failure(s
     assert not any(one.errors for one in outcomes)
 
 
-async def test_udp_pods_are_deferred_during_a_possible_pause(shop: Shop) -> None:
-    await shop.expose("vpn", "LoadBalancer", {"d": "n1", "e": "n2"}, protocol="UDP")
+async def test_udp_pods_and_the_last_of_a_workload_are_deferred_during_a_possible_pause(shop: Shop) -> None:
+    await shop.expose("vpn", "LoadBalancer", {"vpn-a": "n1", "vpn-b": "n2"}, protocol="UDP")
+    await shop.expose("api", "LoadBalancer", {"api-v1-a": "n1", "api-v2-a": "n1", "api-v2-b": "n2"})
     shop.incident = replace(shop.incident, may_be_paused=True)
-    assert (await shop.mark()).deferred
-    assert await shop.false_conditions() == ["a Ready", "b Ready"]
+    assert await shop.mark() == Outcome(marked=["default/api-v2-a"], deferred=True)
+    assert await shop.false_conditions() == ["api-v2-a Ready"]
     shop.incident = replace(shop.incident, may_be_paused=False)
-    assert await shop.mark() == Outcome(marked=["default/d"])
+    outcome = await shop.mark()
+    assert sorted(outcome.marked) == ["default/a", "default/api-v1-a", "default/b", "default/vpn-a"]
+    assert not outcome.deferred
 
 
 async def test_nothing_is_written_once_the_majority_is_gone(shop: Shop) -> None:

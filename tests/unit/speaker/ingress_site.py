@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
+from msgspec.structs import replace
+
 from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube import resources
 from metallb_py.kube.error_isolation import Failures
@@ -57,7 +59,8 @@ class Site:
         """A Pod with "!" is not ready."""
         key = f"default/{name}"
         annotations = {ANNOTATION: setting} if setting else {}
-        metadata = {"name": name, "namespace": "default", "annotations": annotations}
+        labels = {"app.kubernetes.io/name": "traefik"} if name == "ingress" else {}
+        metadata = {"name": name, "namespace": "default", "annotations": annotations, "labels": labels}
         self.services[key] = cache_transform.SERVICES.from_mapping({"metadata": metadata, "spec": spec})
         self.slices[key] = []
         for version in versions:
@@ -83,6 +86,13 @@ class Site:
             self.slices[key].append(cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES.from_mapping(document))
         self.table.changed([key])
         self.table.workloads.changed([key])
+
+    def describe(self, service, **metadata):
+        """Replace fields of a Service's metadata."""
+        key = f"default/{service}"
+        cached = self.services[key]
+        self.services[key] = cache_transform.service(replace(cached, metadata=replace(cached.metadata, **metadata)))
+        self.table.changed([key])
 
     def read_pods(self):
         workloads = self.table.workloads

@@ -57,6 +57,15 @@ def test_a_pod_behind_two_services_is_chosen_once_and_in_their_namespace() -> No
     ]
 
 
+@pytest.mark.parametrize(("survivor", "is_last"), [("pod-1", False), ("canary-1", True)])
+def test_a_pod_is_the_last_of_its_workload_if_only_other_workloads_survive(survivor: str, *, is_last: bool) -> None:
+    view, endpoint_slice = service("a")
+    lost, other = endpoint_slice.endpoints
+    renamed = replace(other, target_ref=replace(other.target_ref, name=survivor))
+    (candidate,) = candidates((view, replace(endpoint_slice, endpoints=(lost, renamed))))
+    assert candidate.last_of_workload is is_last
+
+
 def test_only_ready_pods_on_the_node_behind_our_load_balancers_are_considered() -> None:
     foreign = service("a", type="ClusterIP"), service("b", loadBalancerClass="other")
     assert not candidates(*foreign, service("c", "n1! n2"), service("d", "n2 n3"))

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from config.rules import INGRESS_CONTROLLER
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.commands.outage_table import unchecked
 from lbctl.commands.what_if import render_forecast
@@ -32,7 +33,7 @@ WIKI = {"backendRefs": [{"name": "wiki", "port": 80}]}
 def cluster(*documents):
     """Return two Traefiks, of which `inside` has one Pod, before `shop` on all nodes and `wiki` with one Pod."""
     site = SiteBuilder()
-    address = site.load_balancer("outside", selector={"app": "outside"})
+    address = site.load_balancer("outside", selector={"app": "outside"}, annotations={INGRESS_CONTROLLER: "true"})
     site.load_balancer("inside", selector={"app": "inside"}, on=["n1"])
     site.service("shop")
     site.service("wiki", on=["n2"])
