@@ -15,7 +15,7 @@ from config.kinds import GROUP
 OLD: Final = f"{GROUP}/v1beta1"
 NEW: Final = f"{GROUP}/v1beta2"
 NO_TIMER: Final = "0s"
-"""An absent timer converts to this in both directions, which disables it. Existing clusters rely on that."""
+"""An absent timer converts to this in both directions, as with MetalLB. to_model.py reads it as absent."""
 
 SHARED: Final = (
     "myASN",

@@ -73,7 +73,7 @@ class BGPPeerSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omi
     hold_time: Annotated[
         str | None,
         Meta(
-            description="BGP hold time: 0s (disabled) or at least 3s. Default: three times keepaliveTime if set, otherwise 90s."
+            description="BGP hold time, at least 3s. Default, also for 0s: three times keepaliveTime if set, otherwise 90s."
         ),
     ] = None
     keepalive_time: Annotated[
@@ -166,8 +166,8 @@ class BGPPeerV1Beta1Spec(
     peer_address: Annotated[str, Meta(description="Peer IP address.")]
     source_address: Annotated[str, Meta(description="Source IP of the session. Default: chosen by the kernel.")] = ""
     peer_port: Annotated[LegacyPort | None, Meta(description="Peer TCP port. Unset or 0 means 179.")] = None
-    hold_time: Annotated[str | None, Meta(description="BGP hold time. Default: 0s (disabled).")] = None
-    keepalive_time: Annotated[str | None, Meta(description="BGP keepalive interval. Default: 0s (disabled).")] = None
+    hold_time: Annotated[str | None, Meta(description="BGP hold time. Default: as in v1beta2.")] = None
+    keepalive_time: Annotated[str | None, Meta(description="BGP keepalive interval. Default: as in v1beta2.")] = None
     router_id: Annotated[str, Meta(description="Local router ID, an IPv4 address. Default: derived from the node's IP.")] = (
         msgspec.field(default="", name="routerID")
     )

@@ -185,13 +185,6 @@ def default_local_pref(installation: Installation) -> Iterator[Affected]:
             yield Affected(ref, "spec.localPref")
 
 
-def zero_hold_times(installation: Installation) -> Iterator[Affected]:
-    """Yield the peers that have no hold timer."""
-    for ref, peer in _peers(installation):
-        if peer.hold_time_s == 0:
-            yield Affected(ref, "spec.holdTime")
-
-
 def default_hold_times(installation: Installation) -> Iterator[Affected]:
     """Yield the peers that set neither timer."""
     for ref, peer in _peers(installation):

@@ -112,14 +112,6 @@ DIFFERENCES: Final = (
         find=affected.ignored_requests,
     ),
     Difference(
-        name="zero-hold-time",
-        before=(0, 14, 9),
-        theirs="reads `holdTime: 0s` as 90 s, which is also what a `v1beta1` BGPPeer without timers is stored with",
-        ours="turns the hold timer off, so without BFD a dead node's routes stay indefinitely",
-        remedy="set `holdTime: 90s` and `keepaliveTime: 30s`",
-        find=affected.zero_hold_times,
-    ),
-    Difference(
         name="cordon",
         since=(0, 14, 9),
         before=(0, 15, 0),

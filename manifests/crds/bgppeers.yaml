@@ -62,10 +62,10 @@ spec:
                 description: Peer TCP port. Unset or 0 means 179.
               holdTime:
                 type: string
-                description: 'BGP hold time. Default: 0s (disabled).'
+                description: 'BGP hold time. Default: as in v1beta2.'
               keepaliveTime:
                 type: string
-                description: 'BGP keepalive interval. Default: 0s (disabled).'
+                description: 'BGP keepalive interval. Default: as in v1beta2.'
               routerID:
                 type: string
                 description: 'Local router ID, an IPv4 address. Default: derived from the node''s IP.'
@@ -194,7 +194,7 @@ spec:
                 default: 179
               holdTime:
                 type: string
-                description: 'BGP hold time: 0s (disabled) or at least 3s. Default: three times keepaliveTime if set, otherwise
+                description: 'BGP hold time, at least 3s. Default, also for 0s: three times keepaliveTime if set, otherwise
                   90s.'
               keepaliveTime:
                 type: string

@@ -82,7 +82,9 @@ def test_bgp_fields_are_compiled() -> None:
         ({}, (None, None)),
         ({"holdTime": "180s"}, (180, 60)),
         ({"keepaliveTime": "20s"}, (60, 20)),
-        ({"holdTime": "0s", "keepaliveTime": "0s"}, (0, 0)),
+        ({"holdTime": "0s", "keepaliveTime": "0s"}, (None, None)),  # As a v1beta1 peer without timers is stored.
+        ({"holdTime": "0s", "keepaliveTime": "10s"}, (30, 10)),
+        ({"holdTime": "30s", "keepaliveTime": "0s"}, (30, 10)),
         ({"holdTime": "1m30s", "keepaliveTime": "500ms"}, (90, 0.5)),
     ],
 )

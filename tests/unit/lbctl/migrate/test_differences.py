@@ -88,8 +88,6 @@ CASES = [
     Case("annotation-prefix", release("0.14.8"), FRR, [service({IPS: "203.0.113.2"})], [service({IPS: "203.0.113.1"})]),
     Case("annotation-prefix", release("0.14.8"), FRR, [service({"metallb.io/address-pool": "other"})], [service({})]),
     Case("annotation-prefix", release("0.14.8"), FRR, [service({IPS: "203.0.113.1"}, loadBalancerIP="203.0.113.1")]),
-    Case("zero-hold-time", release("0.14.8"), FRR, [peer(holdTime="0s", keepaliveTime="0s")], [peer(holdTime="90s")]),
-    Case("zero-hold-time", release("0.14.8"), FRR, [peer() | {"apiVersion": "metallb.io/v1beta1"}], [peer()]),
     Case("cordon", FRR, release("0.14.8")),
     Case("address-family", FRR, release("0.15.0"), [BGP, peer()], [BGP, peer(), IPV6_PEER]),
     Case("address-family", FRR, NATIVE, [BGP, IPV6_PEER], [BGP, peer(dualStackAddressFamily=True)]),
