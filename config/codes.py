@@ -98,7 +98,8 @@ _ALL: Final = (
     Code(
         "LB007",
         "IP retained for a deleted Service",
-        "The deleted Service had the annotation lb.metallb-py.io/keep-address-for.",
+        "A deleted Service in another namespace had the annotation lb.metallb-py.io/keep-address-for, "
+        "or belonged to a Gateway.",
         "Wait for the retention to expire, or request another IP.",
         Symptom.NONE,
         ("ADDRESS_KEPT",),
@@ -155,7 +156,8 @@ _ALL: Final = (
         "LB014",
         "No pool for automatic assignment",
         "Every pool has autoAssign: false, is for other Services, or lacks an IP family. "
-        "RequireDualStack needs both families in one pool.",
+        "RequireDualStack needs both families in one pool. "
+        "A Service from a pool with serviceAllocation does not move to a pool without it.",
         "Set metallb.io/address-pool, change a pool's autoAssign or serviceAllocation, add the missing family, "
         "or use PreferDualStack.",
         Symptom.NONE,
@@ -164,8 +166,8 @@ _ALL: Final = (
     Code(
         "LB015",
         "Invalid request",
-        "An annotation or field of the Service is malformed.",
-        "Correct the value named in the message.",
+        "An annotation or field of the Service is malformed or misspelled.",
+        "Correct what the message names.",
         Symptom.NONE,
         ("BAD_REQUEST",),
     ),

@@ -6,6 +6,9 @@ The API server accepts any annotation, so without this check a misspelt one woul
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
+from functools import lru_cache
+from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
@@ -17,7 +20,7 @@ from config.ip_conflicts import TAKEN_ADDRESSES
 from config.networks import API_IPS, GATEWAYS, NETWORKS
 from config.problem import Finding, Severity
 from config.reservations import RESERVED_FOR
-from config.retention import KEEP_AT_MOST, KEPT_FOR
+from config.retention import KEEP_AT_MOST
 from config.rules import (
     ALLOWED_COMMUNITIES,
     ANNOUNCE_WHILE_TERMINATING,
@@ -33,6 +36,7 @@ from config.rules import (
     PING,
     PREFIXES,
     RESERVED,
+    RESTRICTED_POOL,
     ROUTE_FAILOVER,
     WEIGHT,
 )
@@ -110,6 +114,12 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 f"{METALLB_PREFIX}ip-allocated-from-pool", "public", "Pool that the IP was allocated from.", managed=True
             ),
+            Annotation(
+                RESTRICTED_POOL,
+                "private",
+                "The Service's pool, if that has serviceAllocation. Keeps it out of other pools while that one is missing.",
+                managed=True,
+            ),
             Annotation(HANDOVER, "gives shop/new", "Progress of an IP transfer.", managed=True),
         ),
         "IPAddressPool": (
@@ -127,11 +137,6 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
                 "On a conflict, the Service gets another IP.",
             ),
             Annotation(KEEP_AT_MOST, "1h", "Maximum IP retention for deleted Services; 0s disables it."),
-            Annotation(
-                KEPT_FOR,
-                "namespace",
-                "Who can request a retained IP: namespace (the same one only) or anybody (default).",
-            ),
         ),
         "L2Advertisement": (
             Annotation(
@@ -182,6 +187,14 @@ KNOWN: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {kind: tuple(annotation.name for annotation in of_kind) for kind, of_kind in ANNOTATIONS.items()}
 )
 MANAGED: Final = frozenset(annotation.name for of_kind in ANNOTATIONS.values() for annotation in of_kind if annotation.managed)
+OBSOLETE: Final = frozenset({f"{OWN_PREFIX}kept-addresses-for"})
+"""Annotations that stored objects may still have."""
+UNKNOWN_MAX: Final = 10
+"""How many of a Service's unknown annotations count. An Event has no room for more, and each suggestion is costly."""
+_DOMAINS: Final = ("metallb", "metallb.universe", "lb.metallb-py", "metallb-py")
+"""Our prefixes without their top-level domain."""
+_MIN_DOMAIN_RATIO: Final = 0.85
+"""The share of matching letters that admits one slip in "metallb", but no other project, such as "metal3"."""
 
 
 def unknown(kind: str, annotations: Mapping[str, str]) -> Iterator[Finding]:
@@ -198,6 +211,21 @@ def unknown(kind: str, annotations: Mapping[str, str]) -> Iterator[Finding]:
             )
 
 
+def misspelled(kind: str, annotations: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield each annotation that is a misspelling of one of ours, in its name or in its prefix, and the right spelling."""
+    with_value = [key for key in sorted(annotations) if annotations[key]]
+    unknown_keys = (key for key in with_value if _resembles_our_prefix(key.rpartition("/")[0]) and not _kind_with(key))
+    for key in islice(unknown_keys, UNKNOWN_MAX):
+        for meant in _similar(kind, key):
+            yield key, meant
+
+
+@lru_cache(maxsize=1024)
+def _resembles_our_prefix(prefix: str) -> bool:
+    domain, _, _ = prefix.rpartition(".")
+    return bool(get_close_matches(domain or prefix, _DOMAINS, cutoff=_MIN_DOMAIN_RATIO))
+
+
 def _current_name(key: str) -> str:
     if key.startswith(LEGACY_PREFIX):
         return METALLB_PREFIX + key.removeprefix(LEGACY_PREFIX)
@@ -209,14 +237,31 @@ def _without_prefix(key: str) -> str:
     return name
 
 
-def _remedy(kind: str, key: str) -> str:
-    for right_kind, known in KNOWN.items():
+def _kind_with(key: str) -> str | None:
+    """Return the kind that has this annotation."""
+    for kind, known in KNOWN.items():
         if _current_name(key) in known:
-            return f"it belongs on a {right_kind}"
+            return kind
+    return None
+
+
+def _settable(kind: str) -> list[str]:
+    return [name for name in KNOWN.get(kind, ()) if name not in MANAGED]
+
+
+@lru_cache(maxsize=1024)
+def _similar(kind: str, key: str) -> tuple[str, ...]:
     # Names are compared without their prefixes, which would make all of them similar.
-    settable = {_without_prefix(name): name for name in KNOWN.get(kind, ()) if name not in MANAGED}
-    similar = [settable[name] for name in nearest(_without_prefix(key), settable)]
-    if similar:
+    by_name = {_without_prefix(name): name for name in _settable(kind)}
+    return tuple(by_name[name] for name in nearest(_without_prefix(key), by_name))
+
+
+def _remedy(kind: str, key: str) -> str:
+    if key in OBSOLETE:
+        return "it is no longer needed; remove it"
+    if right_kind := _kind_with(key):
+        return f"it belongs on a {right_kind}"
+    if similar := _similar(kind, key):
         return f"did you mean {' or '.join(similar)}?"
-    names = ", ".join(settable.values())
+    names = ", ".join(_settable(kind))
     return f"known annotations: {names}" if names else f"metallb-py has no annotations for a {kind}"

@@ -8,6 +8,7 @@ may be thousands of nodes.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
@@ -155,8 +156,26 @@ class NodeStores(msgspec.Struct):
             networks_complete=announcements_known and all_reported,
             conflicts=frozenset(conflicts),
             gateways=frozenset[IPAddress]().union(*self._gateways.values()),
+            confirmed_gateways=self._confirmed_gateways(),
             api_ips=self._api_ips,
         )
+
+    def _confirmed_gateways(self) -> frozenset[IPAddress]:
+        """Return the gateways that all reporting nodes of their subnet have, so that no node would announce them.
+
+        A Service loses such an IP. One node's report may be wrong, so it suffices only if the cluster has no other node.
+        """
+        reporters = Counter[IPAddress]()
+        common: dict[Network, frozenset[IPAddress]] = {}
+        for node, gateways in self._gateways.items():
+            reporters.update(gateways)
+            for _, subnet in self._networks[node] or ():
+                common[subnet] = common.get(subnet, gateways) & gateways
+        needed = 1 if len(self.nodes) == 1 else 2
+        confirmed: set[IPAddress] = set()
+        for subnet, gateways in common.items():
+            confirmed.update(gateway for gateway in gateways if gateway in subnet and reporters[gateway] >= needed)
+        return frozenset(confirmed)
 
     def _remember_reports(self) -> None:
         for state in self.states.snapshot().values():

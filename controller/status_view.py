@@ -10,7 +10,7 @@ from config.text import MESSAGE_MAX, sanitize
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.plan import Decision, Outcome, Planner
 from controller.decide.retention import RetentionTable
-from metallb_py.status.controller import AllocationStatus, FamilyUsage, PreviousStatus, RetainedStatus
+from metallb_py.status.controller import AllocationStatus, FamilyUsage, LastStatus, PreviousStatus, RetainedStatus
 
 
 def pools(ledger: Ledger) -> Mapping[str, Mapping[str, FamilyUsage]]:
@@ -71,6 +71,14 @@ def previous(table: RetentionTable, now: float) -> Mapping[str, PreviousStatus]:
                 awaited=[str(address) for address in lost.awaited],
             )
     return by_service
+
+
+def last(table: RetentionTable, now: float) -> Mapping[str, LastStatus]:
+    """Return the last IPs of deleted Services, oldest first."""
+    return {
+        key: LastStatus(addresses=[str(address) for address in entry.addresses], age_s=round(now - entry.since, 3))
+        for key, entry in table.last.entries.items()
+    }
 
 
 def problem(reported: Problem) -> str:

@@ -72,9 +72,7 @@ class BGPPeerSpec(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omi
     peer_port: Annotated[int, Meta(ge=1, le=PORT_MAX, description="Peer TCP port.")] = DEFAULT_PORT
     hold_time: Annotated[
         str | None,
-        Meta(
-            description="BGP hold time, at least 3s. Default, also for 0s: three times keepaliveTime if set, otherwise 90s."
-        ),
+        Meta(description="BGP hold time, at least 3s. Default, also for 0s: three times keepaliveTime if set, otherwise 90s."),
     ] = None
     keepalive_time: Annotated[
         str | None,

@@ -37,6 +37,8 @@ class Turn(IntEnum):
     """It can get back one IP of a dual-stack pair, or its host part in another pool."""
     HOST_PART_REQUEST = auto()
     """It requests a bare host part, such as ::80, that it did not have in that pool. A Service that had it goes first."""
+    RECREATED = auto()
+    """A deleted Service of its name has left IPs, which it prefers."""
     REST = auto()
     """It has no claim, and takes any free IP."""
 
@@ -79,7 +81,7 @@ class AllocationOrder:
             return self._turn_by_requested_ips(service, in_status)
         had_ips = bool(in_status) or service.key in self.retention.entries
         if not had_ips:
-            return Turn.REST
+            return Turn.RECREATED if self.retention.last.of(service.key) else Turn.REST
         request = self.request_of(service)
         recoverable = self._recoverable_ips(request)
         if not recoverable:

@@ -35,7 +35,7 @@ class Reason(StrEnum):
     UNKNOWN_FAMILY = "UNKNOWN_FAMILY"
     """The IP family cannot be determined from its cluster IPs."""
     BAD_REQUEST = "BAD_REQUEST"
-    """The requested IP or pool cannot be parsed."""
+    """The requested IP or pool cannot be parsed, or its annotation is misspelled."""
     WRONG_FAMILY = "WRONG_FAMILY"
     """The requested IP is not in the family of the cluster IP."""
     NOT_IN_A_POOL = "NOT_IN_A_POOL"
@@ -68,7 +68,7 @@ class Reason(StrEnum):
     NAMESPACE_QUOTA = "NAMESPACE_QUOTA"
     """The namespace has reached its IP quota."""
     NO_SUITABLE_POOL = "NO_SUITABLE_POOL"
-    """No pool auto-assigns IPs of its family."""
+    """No pool that it may use auto-assigns IPs of its family."""
 
     FAILED = "FAILED"
     """Internal error: the Service is left unchanged, and the log has the cause."""

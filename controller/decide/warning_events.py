@@ -16,7 +16,8 @@ def allocation_failed(service: Service, reason: Reason, detail: str) -> ServiceE
     """Return the AllocationFailed Event, with the remedy."""
     code = codes.of_reason(reason) if reason is not Reason.BAD_REQUEST else None  # Its detail includes the remedy.
     remedy = f" ({code.remedy})" if code else ""
-    causes = "; ".join((f"{detail}{remedy}", *service.unknown_annotations))
+    hints = [message for message in service.unknown_annotations if message not in detail]
+    causes = "; ".join((f"{detail}{remedy}", *hints))
     return ServiceEvent("Warning", "AllocationFailed", f'Failed to allocate IP for "{service.key}": {causes}')
 
 

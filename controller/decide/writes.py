@@ -178,7 +178,7 @@ class Writes:
         # Release the IPs that it loses now, or two Services that swap IPs would wait for each other.
         staying = tuple(address for address in before.addresses if address in desired.after.addresses)
         pool = before.pool if staying else None
-        after = Recorded(staying, pool, transfer_state=before.transfer_state)
+        after = Recorded(staying, pool, transfer_state=before.transfer_state, restricted_pool=before.restricted_pool)
         return Write(service=service.key, uid=service.uid, version=version, before=before, after=after, clears_first=True)
 
     def is_blocked(self, key: ServiceKey) -> bool:

@@ -37,6 +37,8 @@ def findings(document: Mapping[str, Any], *, with_bgp: bool = False) -> Iterator
     seen = observe.service(service)
     if seen.request_problem:
         yield _request_finding(seen.request_problem, Severity.ERROR)
+    if seen.misspelled_request and seen.load_balancer:
+        yield _request_finding(f"a new Service would stay pending; {seen.misspelled_request}", Severity.WARNING)
     if seen.retention_problem:
         yield _request_finding(seen.retention_problem, Severity.WARNING)
 

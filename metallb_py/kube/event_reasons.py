@@ -36,7 +36,7 @@ EVENT_REASONS: Final = (
     EventReason(
         "AddressOfGateway",
         "Service",
-        "The IP is a node's default gateway; the Service keeps it, but that node does not announce it.",
+        "The IP is a node's default gateway, so that node does not announce it. It was requested, or other nodes differ.",
     ),
     EventReason("AddressOfApiServer", "Service", "The IP is the API server's, so no Service may have it."),
     EventReason("NetworkAddress", "Service", "The IP is a network address and may be unreachable."),
@@ -53,7 +53,9 @@ EVENT_REASONS: Final = (
     EventReason("HandedOver", "Service", "The IP was transferred to another Service."),
     EventReason("TookOver", "Service", "The IP was transferred from another Service."),
     EventReason("HandoverRefused", "Service", "The requested IP transfer was rejected."),
-    EventReason("UnknownAnnotation", "Service", "An annotation has a known prefix but an unknown name."),
+    EventReason(
+        "UnknownAnnotation", "Service", "An annotation has a known prefix but an unknown name, or is a misspelled request."
+    ),
     EventReason("deprecatedAnnotation", "Service", "An annotation uses its deprecated name, which still works."),
     EventReason("KeepAddressInvalid", "Service", "keep-address-for is malformed."),
     EventReason("nodeAssigned", "Service", "A node started announcing the IP."),

@@ -56,6 +56,13 @@ class PreviousStatus(Struct, kw_only=True):
     awaited: Sequence[str] = ()
 
 
+class LastStatus(Struct, kw_only=True):
+    """The IPs of a deleted Service that are not retained but handed out last, and for how long they have been free."""
+
+    addresses: Sequence[str]
+    age_s: float
+
+
 class ControllerPlan(Struct, kw_only=True):
     """The controller's decisions, by Service."""
 
@@ -63,6 +70,7 @@ class ControllerPlan(Struct, kw_only=True):
     waiting: Sequence[str] = ()
     kept_for_deleted: Mapping[str, RetainedStatus] = {}
     previous_addresses: Mapping[str, PreviousStatus] = {}
+    last_addresses: Mapping[str, LastStatus] = {}
 
 
 class ControllerStatus(DaemonStatus, kw_only=True, tag="controller"):

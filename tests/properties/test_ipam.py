@@ -14,7 +14,7 @@ import msgspec
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from config.model import Config, InterfaceName, IPAddress, L2Advertisement, PoolName, RetentionPolicy, ServiceKey
+from config.model import Config, InterfaceName, IPAddress, L2Advertisement, PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.plan import Change, Decision, Outcome, Planner, plan
 from controller.decide.pool_changes import NO_DOUBT, Doubt
@@ -31,8 +31,8 @@ CONFIGS = (
     a_config(a_pool("b", "10.0.0.0/30", avoid_buggy_ips=True), a_pool("c", "fc00::/127", auto_assign=False)),
     a_config(a_pool("a", "10.0.0.2/31"), broken=["b"]),
     a_config(
-        a_pool("a", "10.0.0.0/30", retention=RetentionPolicy(2.0, own_namespace=True)),
-        a_pool("b", "fc00::/127", retention=RetentionPolicy(0)),
+        a_pool("a", "10.0.0.0/30", max_retention_s=2.0),
+        a_pool("b", "fc00::/127", max_retention_s=0),
     ),
     a_config(),
     msgspec.structs.replace(

@@ -39,4 +39,5 @@ def test_every_annotation_of_the_source_is_known() -> None:
         for name in names
         if name.startswith(OWN_PREFIX)
     }
-    assert named - NO_ANNOTATIONS == known
+    obsolete = {name.removeprefix(OWN_PREFIX) for name in known_annotations.OBSOLETE}
+    assert named - NO_ANNOTATIONS - obsolete == known

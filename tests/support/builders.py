@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from types import MappingProxyType
 from typing import Any
 
-from config.model import Config, IPAddress, Pool, PoolName, RetentionPolicy, Selector, ServiceKey
+from config.model import Config, IPAddress, Pool, PoolName, Selector, ServiceKey
 from config.reservations import RESERVED_FOR, read
 from config.values import parse_range, parse_ranges
 from controller.decide.plan import World
@@ -34,7 +34,7 @@ def a_pool(
     selectors: Iterable[Selector] = (),
     reserved: str = "",
     reserved_for: str = "",
-    retention: RetentionPolicy = RetentionPolicy(),  # noqa: B008 - it is frozen
+    max_retention_s: float | None = None,
 ) -> Pool:
     """A compiled pool; `ranges` are separated by commas."""
     reservations = read({RESERVED_FOR: reserved_for})
@@ -49,7 +49,7 @@ def a_pool(
         service_selectors=tuple(selectors),
         reserved=(*parse_ranges(reserved), *(one.addresses for one in reservations)),
         reservations=reservations,
-        retention=retention,
+        max_retention_s=max_retention_s,
     )
 
 

@@ -12,6 +12,7 @@ The states of an IP. They overlap: a shared IP can be held by one Service and re
     taken     Held or retained.
     shareable A held IP that further Services with the same sharing key may get.
     free      In a pool, and neither taken nor skipped.
+    deferred  The last IP of a deleted Service (last_ips.py). If it is free, it comes after all others.
     orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
 
 Other terms:
@@ -98,12 +99,13 @@ class _Union:
 class Ledger:
     """IPs and their holders, and the free space of every pool.
 
-    It stores two facts:
+    It stores three facts:
 
     * who holds what (`_addresses`, `_sharing`), which claim() and release() change;
-    * what is retained (`_retained_by_namespace`), which retain() and release_retained() change.
+    * what is retained (`_retained_by_namespace`), which retain() and release_retained() change;
+    * what is deferred (`_deferred`), which defer() and end_deferral() change.
 
-    The indexes and counters follow from these, and the same four methods keep them up to date.
+    The indexes and counters follow from these, and the same methods keep them up to date.
     A Service may hold IPs that are in no valid pool.
     """
 
@@ -147,10 +149,13 @@ class Ledger:
         # The search for free IPs.
         self._taken: dict[int, _Union] = {}
         self._spaces: dict[PoolFamily, PoolSpace] = {}
+        self._deferred: dict[PoolFamily, dict[int, None]] = {}
+        """The numbers of the deferred IPs that are not skipped, oldest first. The spaces pass over them."""
         for version in VERSIONS:
             self._taken[version] = _Union(self._holders[version], self._retained[version])
             for pool in config.pools.values():
                 self._spaces[pool.name, version] = self._new_space(pool, version)
+                self._deferred[pool.name, version] = {}
 
         # Counters. "In use" means held.
         self._in_use: Counter[PoolFamily] = Counter()
@@ -201,6 +206,12 @@ class Ledger:
         if not self.problem_ips:
             return None
         return self._problem_ips_in_pool_of(address).unusable.get(address)
+
+    def is_confirmed_gateway(self, address: IPAddress) -> bool:
+        """Return whether the nodes of the IP's subnet agree that it is their default gateway."""
+        if not self.problem_ips:
+            return False
+        return address in self._problem_ips_in_pool_of(address).confirmed_gateways
 
     def warning_reason(self, address: IPAddress) -> Reason | None:
         """Return why a usable IP may be unreachable; None if there is no such concern."""
@@ -290,10 +301,12 @@ class Ledger:
 
     def lowest(self, pool: PoolName, version: int, sharing: Sharing = NOT_SHARED) -> IPAddress | None:
         """Return the pool's first IP of this version (4 or 6) that is free or shareable. It claims nothing."""
-        free = self._spaces[pool, version].lowest(self._taken[version])
+        free = _first_free(self._spaces[pool, version], self._deferred[pool, version], self._taken[version])
         shareable = self._first_shareable(pool, version, sharing) if sharing.key else None
         if shareable is not None:
-            shareable_comes_first = free is None or shareable < self._position(version, free)
+            shareable_comes_first = (
+                free is None or free in self._deferred[pool, version] or shareable < self._position(version, free)
+            )
             if shareable_comes_first:
                 return _address(version, shareable.number)
         if free is None:
@@ -308,7 +321,7 @@ class Ledger:
         excluded = _Union(self._taken[version], avoided_numbers)
 
         def search() -> IPAddress | None:
-            number = space.lowest(excluded)
+            number = _first_free(space, self._deferred[pool, version], excluded)
             return None if number is None else _address(version, number)
 
         return search
@@ -366,6 +379,23 @@ class Ledger:
     def size(self, pool: PoolName, version: int) -> int:
         """Return the number of usable IPs in one family of a pool."""
         return self._spaces[pool, version].usable
+
+    # Deferred IPs.
+
+    def defer(self, address: IPAddress) -> None:
+        """Hand this IP out after all others of its pool, including those that were deferred earlier."""
+        pool = self.pool_unless_skipped(address)
+        if pool is not None:
+            deferred = self._deferred[pool.name, address.version]
+            deferred.pop(int(address), None)
+            deferred[int(address)] = None
+
+    def end_deferral(self, address: IPAddress) -> None:
+        """Give the IP its usual place in the allocation order."""
+        pool = self.pool_unless_skipped(address)
+        if pool is not None:
+            self._deferred[pool.name, address.version].pop(int(address), None)
+            self._return_to_space(address.version, int(address))
 
     # Retained IPs.
 
@@ -436,20 +466,14 @@ class Ledger:
         return address in self._retained_by_namespace
 
     def is_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
-        """Return whether the IP is retained for other namespaces, and its pool limits it to those."""
+        """Return whether the IP is retained, and only for other namespaces."""
         if not self.is_retained(address):
-            return False
-        pool = self.pool_of(address)
-        if pool is None or not pool.retention.own_namespace:
             return False
         return namespace not in self._retained_by_namespace[address]
 
     def is_host_part_retained_for_others(self, namespace: str, address: IPAddress) -> bool:
         """Like is_retained_for_others(), for the orphaned IPs that have the host part of this IP."""
         if address.version == 4 or host_part_of(address) not in self.orphaned_host_parts:
-            return False
-        pool = self.pool_of(address)
-        if pool is None or not pool.retention.own_namespace:
             return False
         namespaces: set[str] = set()
         for retained, retained_for in self._retained_by_namespace.items():
@@ -551,7 +575,7 @@ class Ledger:
         if pool is None:
             return
         space = self._spaces[pool.name, address.version]
-        if space.lowest(self._taken[address.version]) is None:
+        if _first_free(space, self._deferred[pool.name, address.version], self._taken[address.version]) is None:
             self.changes.pool_ran_out = True
 
     def _sharing_group(self, address: IPAddress, sharing: Sharing) -> SharingGroup | None:
@@ -692,6 +716,14 @@ class Ledger:
                 if self.is_orphaned(address):
                     orphaned_host_parts[host_part_of(address)] += count
         assert self.orphaned_host_parts == orphaned_host_parts
+
+
+def _first_free(space: PoolSpace, deferred: Collection[int], taken: Container[int]) -> int | None:
+    """Return the first free IP that is not deferred, or else the one that has been deferred longest."""
+    number = space.lowest(_Union(taken, deferred) if deferred else taken)
+    if number is not None:
+        return number
+    return next((number for number in deferred if number not in taken), None)
 
 
 def _address(version: int, number: int) -> IPAddress:

@@ -48,6 +48,10 @@ class Request(msgspec.Struct, frozen=True):
         awaited: those previous IPs that it lost only because their pool disappeared.
         given_up: whether the user has changed the request since it had the previous IPs.
         last_pool: the pool that assigned the `displaced` IPs.
+        restricted_pool: the pool with serviceAllocation that its latest IPs came from, however long ago.
+
+    `last` are the IPs that a deleted Service of this name had (last_ips.py). They are not its own:
+    it only prefers them among the IPs that any new Service with this request could get.
     """
 
     service: ServiceKey
@@ -64,6 +68,8 @@ class Request(msgspec.Struct, frozen=True):
     awaited: tuple[IPAddress, ...] = ()
     given_up: bool = False
     last_pool: PoolName | None = None
+    restricted_pool: PoolName | None = None
+    last: tuple[IPAddress, ...] = ()
     host_part: IPAddress | None = None
 
     @property

@@ -118,11 +118,14 @@ def controller_world(facts: Facts, configuration: Compiled | None = None) -> con
 
 
 def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
-    """Return the retained and previous IPs that the controller reports, if it could be queried. Their times count from 0."""
+    """Return the retained, previous and last IPs that the controller reports, if it could be queried. Times count from 0."""
     reported = facts.controller_plan
     if reported is None:
         return {}
     entries = {}
+    for key, last in reported.last_addresses.items():
+        addresses = tuple(map(parse_address, last.addresses))
+        entries[ServiceKey(key)] = RetentionEntry(addresses, 0.0, -last.age_s)
     for key, lost in reported.previous_addresses.items():
         addresses = tuple(map(parse_address, lost.addresses))
         awaited = tuple(map(parse_address, lost.awaited))

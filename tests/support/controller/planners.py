@@ -55,13 +55,14 @@ class Site:
     def delete(self, name):
         return self._handle(services={f"default/{name}": None})
 
-    def restart(self, *edited, stored=None):
-        """`edited` Services change while no controller runs. `stored` replaces the entries of the ConfigMap."""
+    def restart(self, *edited, config=None):
+        """`edited` Services change while no controller runs, and `config` replaces the configuration meanwhile."""
         old, self.planner = self.planner, Planner()
-        stored = stored or {key: encoded(entry) for key, entry in old.retention.entries.items()}
+        keys = sorted({*old.retention.entries, *old.retention.last.entries})
+        stored = {key: encoded(old.retention.to_store(key)) for key in keys}
         services = old.services | {service.key: service for service in edited}
         retention = {key: decoded(stored[key]) for key in stored}
-        return self._handle(services=services, config=old.config, quotas=old.quotas, retention=retention)
+        return self._handle(services=services, config=config or old.config, quotas=old.quotas, retention=retention)
 
     def _handle(self, **change):
         decisions = self.planner.handle(Change(**change, now=self.now))

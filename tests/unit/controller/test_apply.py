@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from config.model import PoolName, ServiceKey
+from config.rules import RESTRICTED_POOL
 from controller import observe
 from controller.apply import reference, replacement, status_patch
 from controller.decide.world import AssignedCondition, Recorded
@@ -397,3 +398,12 @@ class TestFailures:
             assert reconciler.status().failed_writes["service"] == 1
             assert (reconciler.gauges().pending_writes, reconciler.gauges().failures["service"]) == (1, 1)
             assert heard.lines.count("status_write_failed") == 1
+
+
+def test_the_restricted_pool_is_written_read_back_and_removed() -> None:
+    waiting = Recorded(restricted_pool=DEFAULT)
+    assert status_patch(a_write(NONE, waiting), NOW)["metadata"]["annotations"] == {RESTRICTED_POOL: "default"}
+    assert status_patch(a_write(waiting, NONE), NOW)["metadata"]["annotations"] == {RESTRICTED_POOL: None}
+    document = replacement(a_write(NONE, waiting), {"metadata": {"name": "web"}, "spec": {}}, NOW)
+    assert observe.service(msgspec.convert(document, Service)).recorded == waiting
+    assert replacement(a_write(waiting, NONE), document, NOW)["metadata"]["annotations"] == {}

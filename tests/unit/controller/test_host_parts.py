@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from config.model import RetentionPolicy
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.world import FamilyPolicy
 from tests.support.builders import a_config, a_pool, a_service, addresses
@@ -182,7 +181,7 @@ def test_a_host_part_that_was_retained_in_another_pool_does_not_displace_a_holde
 
 
 def kept_for_namespace(ranges, name="lan"):
-    return a_pool(name, ranges, retention=RetentionPolicy(own_namespace=True))
+    return a_pool(name, ranges)
 
 
 @pytest.mark.parametrize("wants", ["::5", "fc02::5"])

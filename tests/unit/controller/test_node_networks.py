@@ -2,8 +2,10 @@ from __future__ import annotations
 
 from ipaddress import ip_address, ip_network
 
+import pytest
+
 from config.ip_conflicts import TAKEN_ADDRESSES
-from config.networks import NETWORKS
+from config.networks import GATEWAYS, NETWORKS
 from controller.decide.world import Nodes
 from controller.node_networks import NodeStores, node_fingerprint, node_view, state_fingerprint, state_view
 from metallb_py.kube import objects
@@ -74,3 +76,33 @@ def test_ip_conflict_lasts_while_any_speaker_reports_it() -> None:
         found = told(node_stores)
         assert found is not None
         assert found.conflicts == left
+
+
+ROUTED = ("192.168.20.0/24", "192.168.20.1")
+
+
+@pytest.mark.parametrize(
+    ("reports", "confirmed"),
+    [
+        pytest.param([ROUTED], True, id="the only node"),
+        pytest.param([ROUTED, ROUTED, None], True, id="a node without a speaker"),
+        pytest.param([ROUTED, ROUTED, ("10.0.0.0/24", "10.0.0.1")], True, id="another rack"),
+        pytest.param([ROUTED, None], False, id="the first report"),
+        pytest.param([ROUTED, ROUTED, ("192.168.20.0/24", "192.168.20.2")], False, id="a neighbor disagrees"),
+        pytest.param([ROUTED, ROUTED, ("192.168.20.0/24", "")], False, id="a neighbor has none"),
+    ],
+)
+def test_a_gateway_is_confirmed_if_the_nodes_of_its_subnet_agree(reports, confirmed) -> None:
+    node_stores = NodeStores()
+    for number, report in enumerate(reports):
+        node = f"n{number}"
+        node_stores.nodes.put(node_view(a_node(node, f"192.0.2.{number}")), node_fingerprint)
+        if report is not None:
+            subnet, gateway = report
+            state = a_state(node, f'{{"eth0":["{subnet}"]}}')
+            state.metadata.annotations[GATEWAYS] = gateway
+            node_stores.states.put(state_view(state), state_fingerprint)
+    facts = told(node_stores)
+    assert facts.confirmed_gateways == ({ip_address("192.168.20.1")} if confirmed else set())
+    node_stores.states.delete(ObjectKey("m/speaker-n2"))
+    assert node_stores.take_facts(announcements_known=True, resync=True) == facts, "a speaker's restart changes nothing"

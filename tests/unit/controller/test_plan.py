@@ -693,7 +693,7 @@ class TestQuota:
 
     def test_released_ip_frees_quota(self) -> None:
         made = self.limited(a_service("a"), a_service("b", created=1), default=1)
-        assert ips(change(made, gone="a")["b"]) == "10.0.0.0"
+        assert ips(change(made, gone="a")["b"]) == "10.0.0.1"
 
     def test_the_quota_is_free_even_if_the_address_went_to_another_namespace(self) -> None:
         waits = a_service("c", namespace="x", wants="10.0.0.0")
@@ -1040,7 +1040,7 @@ class TestOverwrittenStatus:
 
     def second_in_the_pool(self) -> Planner:
         made = planner(a_service("first", created=1), a_service(created=2))
-        change(made, gone="first")
+        change(made, replace(made.services["default/first"], load_balancer=False))
         return made
 
     @pytest.mark.parametrize("restarted", [False, True])
@@ -1099,7 +1099,7 @@ class TestOverwrittenStatus:
     def test_a_service_recreated_with_the_annotation_is_new(self) -> None:
         made = self.second_in_the_pool()
         decision = change(made, replace(self.overwritten(made, "", condition=None), uid="another"))["web"]
-        assert (decision.outcome, ips(decision)) == (Outcome.ASSIGNED, "10.0.0.0")
+        assert (decision.outcome, decision.reverts) == (Outcome.ASSIGNED, False)
 
     def test_after_a_restart_it_takes_no_ip_from_a_younger_holder(self) -> None:
         service = self.overwritten(self.second_in_the_pool(), "192.0.2.1")

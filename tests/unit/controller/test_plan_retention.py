@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import takewhile
 
 import msgspec
 
-from config.model import Config, RetentionPolicy, ServiceKey
+from config.model import Config, ServiceKey
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import FamilyPolicy, Recorded, Service
 from tests.support.builders import a_config, a_pool, a_service, addresses
+from tests.support.controller.planners import ips
 
 POOL = a_config(a_pool("default", "10.0.0.0/30"))
 DAY_S = 86400.0
@@ -48,6 +50,11 @@ class Harness:
     def ips(self, name: str = "web") -> str:
         return " ".join(map(str, self.planner.decisions[ServiceKey(f"default/{name}")].recorded.addresses))
 
+    def ips_until_exhausted(self) -> list[str]:
+        """Create Services until one stays pending; return the IPs of the others."""
+        created = (self.create(f"filler-{number}") for number in range(10))
+        return list(takewhile(bool, created))
+
     def pass_s(self, seconds: float) -> dict[str, Decision]:
         self.now += seconds
         return self.handle(Change())
@@ -58,8 +65,7 @@ def test_a_deleted_service_that_returns_gets_its_address_back() -> None:
     harness.create("first")
     assert harness.create(keep_for_s=DAY_S) == "10.0.0.1"
     harness.delete("web", "first")
-    assert harness.create("other") == "10.0.0.0"
-    assert harness.create("another") == "10.0.0.2", "10.0.0.1 is kept back"
+    assert [harness.create(name) for name in "abcd"] == ["10.0.0.2", "10.0.0.3", "10.0.0.0", ""]
     harness.now += DAY_S - 1
     assert harness.create() == "10.0.0.1"
     assert harness.planner.decisions[WEB].detail == 'assigned retained IP 10.0.0.1 from pool "default"'
@@ -68,7 +74,7 @@ def test_a_deleted_service_that_returns_gets_its_address_back() -> None:
 
 def test_retention_is_extended_while_a_gateway_requests_the_ip() -> None:
     for limit_s, kept in ((None, True), (2 * DAY_S, False)):
-        harness = Harness(a_config(a_pool("default", "10.0.0.0/32", retention=RetentionPolicy(limit_s))))
+        harness = Harness(a_config(a_pool("default", "10.0.0.0/32", max_retention_s=limit_s)))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
         harness.now += DAY_S
@@ -77,6 +83,16 @@ def test_retention_is_extended_while_a_gateway_requests_the_ip() -> None:
         assert harness.planner.retention.wake_at() == (harness.now + DAY_S if kept else None)
         harness.pass_s(DAY_S)
         assert harness.ips("other") == "10.0.0.0", "nobody waits for it any more"
+
+
+def test_retention_is_not_extended_against_the_gateways_service_in_a_new_namespace() -> None:
+    harness = Harness()
+    harness.create(keep_for_s=DAY_S)
+    harness.delete("web")
+    moved = replace(a_service("moved", namespace="x", wants="10.0.0.0"), gateway="x/web")
+    assert harness.put(moved)["moved"].reason is Reason.ADDRESS_KEPT
+    harness.now += DAY_S
+    assert ips(harness.handle(Change(gateway_ips=frozenset(addresses("10.0.0.0"))))["moved"]) == "10.0.0.0"
 
 
 def test_expired_ip_is_assigned_to_the_oldest_pending_service() -> None:
@@ -102,7 +118,7 @@ def test_retained_ip_can_be_requested_explicitly() -> None:
     assert harness.create("asks", wants="10.0.0.0") == "10.0.0.0"
     assert harness.create() == "10.0.0.1"
     harness.delete("web")
-    assert harness.create("next") == "10.0.0.1", "who got another address has none kept back"
+    assert not harness.planner.retention.entries, "who got another address has none kept back"
 
 
 def test_retention_outlasts_a_temporary_holder() -> None:
@@ -243,7 +259,7 @@ class TestOverRestarts:
 
     def test_expired_stored_retention_is_dropped(self) -> None:
         harness = self.started(retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S, 999.0)})
-        assert harness.create("other") == "10.0.0.0"
+        assert harness.ips_until_exhausted()[-1] == "10.0.0.0"
 
     def test_deletion_during_downtime_starts_retention(self) -> None:
         harness = self.started(retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
@@ -326,7 +342,7 @@ class TestPoolPolicy:
     """A pool's annotations limit retention."""
 
     def test_pool_can_disable_retention(self) -> None:
-        harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(0.0))))
+        harness = Harness(a_config(a_pool("default", "10.0.0.0/30", max_retention_s=0.0)))
         harness.create(keep_for_s=DAY_S)
         decision = harness.planner.decisions[WEB]
         assert decision.condition is not None
@@ -334,16 +350,15 @@ class TestPoolPolicy:
             '10.0.0.0 from pool "default"; pool "default" retains no IPs after a Service is deleted'
         )
         harness.delete("web")
-        assert harness.create("other") == "10.0.0.0"
+        assert harness.ips_until_exhausted()[-1] == "10.0.0.0"
 
     def test_pool_can_limit_the_retention_period(self) -> None:
-        harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(60.0))))
+        harness = Harness(a_config(a_pool("default", "10.0.0.0/30", max_retention_s=60.0)))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
         harness.pass_s(59)
-        assert harness.create("other") == "10.0.0.1"
-        harness.pass_s(1)
-        assert harness.create("another") == "10.0.0.0"
+        assert "10.0.0.0" not in harness.ips_until_exhausted()
+        assert [ips(decision) for decision in harness.pass_s(1).values()] == ["10.0.0.0"]
 
     def test_new_limit_shortens_running_retention(self) -> None:
         harness = Harness()
@@ -351,14 +366,14 @@ class TestPoolPolicy:
         harness.create(keep_for_s=DAY_S)
         harness.delete("web", "short")
         harness.pass_s(20)
-        harness.handle(Change(config=a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(25.0)))))
+        harness.handle(Change(config=a_config(a_pool("default", "10.0.0.0/30", max_retention_s=25.0))))
         assert harness.planner.retention.wake_at() == 1025.0
-        harness.handle(Change(config=a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(10.0)))))
+        harness.handle(Change(config=a_config(a_pool("default", "10.0.0.0/30", max_retention_s=10.0))))
         assert not harness.planner.retention.entries
-        assert harness.create("other") == "10.0.0.0"
+        assert harness.ips_until_exhausted() == ["10.0.0.2", "10.0.0.3", "10.0.0.0", "10.0.0.1"]
 
-    def test_pool_can_restrict_retained_ips_to_their_namespace(self) -> None:
-        harness = Harness(a_config(a_pool("default", "10.0.0.0/30", retention=RetentionPolicy(own_namespace=True))))
+    def test_a_retained_ip_can_be_requested_only_in_its_namespace(self) -> None:
+        harness = Harness(a_config(a_pool("default", "10.0.0.0/30")))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
         thief = a_service("thief", namespace="x", wants="10.0.0.0")
@@ -389,9 +404,9 @@ class TestQuotas:
         harness.handle(Change(quotas={"default": 1}))
         harness.create(keep_for_s=DAY_S)
         harness.delete("web")
-        harness.create("other")
+        assert harness.create("other") == ""
         harness.pass_s(DAY_S)
-        assert harness.ips("other") == "10.0.0.0"
+        assert harness.ips("other") == "10.0.0.1"
 
     def test_retained_ip_held_in_the_same_namespace_counts_once(self) -> None:
         harness = Harness()

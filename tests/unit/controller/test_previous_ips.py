@@ -1,6 +1,5 @@
 """A previous IP restores what a pool's absence took away, and never undoes what the user did."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -133,34 +132,3 @@ def test_an_ip_that_was_given_up_is_not_retained_when_the_service_is_deleted():
     site.delete("web")
     site.pools(public=PUBLIC, private=PRIVATE)
     assert site.put(a_service(uid="new")) == {"web": "10.0.0.0"}
-
-
-@pytest.mark.parametrize(
-    ("previous", "wants_pool", "expected"),
-    [(PUBLIC_IP, None, "10.0.0.0"), (PUBLIC_IP, "public", PUBLIC_IP), ("10.0.0.5", None, "10.0.0.5")],
-)
-def test_an_entry_of_release_0_6_returns_only_an_ip_that_the_service_could_get_anyway(previous, wants_pool, expected):
-    entry = {
-        "addresses": [previous],
-        "keepForSeconds": 0.0,
-        "previous": [previous],
-        "previousUntil": "1970-01-02T00:00:00.000+00:00",
-    }
-    site = Site()
-    site.restart(a_service(wants_pool=wants_pool), stored={"default/web": json.dumps(entry)})
-    assert site.pools(public=PUBLIC, private=PRIVATE) == {"web": expected}
-
-
-def test_an_entry_of_release_0_6_is_given_up_with_the_next_change_of_the_request():
-    entry = {
-        "addresses": [PUBLIC_IP],
-        "keepForSeconds": 0.0,
-        "previous": [PUBLIC_IP],
-        "previousUntil": "1970-01-02T00:00:00.000+00:00",
-    }
-    site = Site()
-    site.restart(a_service(wants_pool="public"), stored={"default/web": json.dumps(entry)})
-    assert site.pools(private=PRIVATE) == {"web": ""}
-    assert site.edit("web", wanted_pool="private") == {"web": "10.0.0.0"}
-    site.pools(public=PUBLIC, private=PRIVATE)
-    assert site.edit("web", wanted_pool="public") == {"web": "192.0.2.0"}

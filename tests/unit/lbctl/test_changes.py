@@ -161,12 +161,25 @@ def test_a_value_of_the_wrong_type_is_named_with_its_line(tmp_path: Path, capsys
 def test_recreated_pool_predicts_previous_ips() -> None:
     plan = {
         "services": {},
-        "previous_addresses": {"default/web": {"addresses": ["192.0.2.15"], "for_s": 60}},
+        "previous_addresses": {"default/web": {"addresses": ["192.0.2.15"], "for_s": 60, "request": "pool=*"}},
         "kept_for_deleted": {"default/gone": {"addresses": ["192.0.2.10"], "for_s": 60}},
     }
     facts = a_cluster(a_service("web", ""), a_service("new", ""), statuses=({"component": "controller", "plan": plan},))
     found = {one.service: one.after.addresses for one in outcome(facts, applied(facts, [a_pool()])).effects}
     assert found == {"default/web": ("192.0.2.15",), "default/new": ("192.0.2.11",)}
+
+
+def test_a_deleted_services_ip_is_predicted_to_go_back_to_its_name_only() -> None:
+    site = Site()
+    site.pools(default="192.0.2.10-192.0.2.20")
+    site.put(builders.a_service("gone"), builders.a_service("web"))
+    site.delete("gone")
+    site.delete("web")
+    plan = {"services": {}, "last_addresses": as_document(status_view.last(site.planner.retention, site.now))}
+    facts = a_cluster(a_pool(), statuses=({"component": "controller", "plan": plan},))
+    after = applied(facts, [a_service("new", ""), a_service("web", "")])
+    predicted = {effect.service: effect.after.addresses for effect in outcome(facts, after).effects}
+    assert predicted == {"default/new": ("192.0.2.12",), "default/web": ("192.0.2.11",)}
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from ipaddress import ip_address
 
 import pytest
 
-from config.model import RetentionPolicy
 from controller.decide.plan import Change, Planner
 from controller.decide.reason import Reason
 from controller.decide.world import FamilyPolicy, Nodes
@@ -37,7 +36,7 @@ def add_holder(planner, ip):
 
 @either_ip
 def test_pair_with_a_retained_ip_is_only_for_its_namespace(ip):
-    planner = a_planner(retention=RetentionPolicy(own_namespace=True))
+    planner = a_planner()
     holder = add_holder(planner, ip)
     planner.handle(Change(services={holder: None}))
     assert request_pair(planner, namespace="other") is Reason.ADDRESS_KEPT

@@ -137,6 +137,13 @@ def test_held_or_requested_gateway_ip_gets_a_warning(web: Service) -> None:
     assert (decision.problem_event.type, decision.problem_event.reason) == ("Warning", "AddressOfGateway")
 
 
+@pytest.mark.parametrize(("wants", "expected"), [("", "192.168.20.11"), ("192.168.20.10", "192.168.20.10")])
+def test_a_service_loses_the_ip_of_a_confirmed_gateway_unless_it_requests_it(wants: str, expected: str) -> None:
+    confirmed = Nodes(gateways=ROUTED.gateways, confirmed_gateways=ROUTED.gateways)
+    web = a_service(holds="192.168.20.10", pool="main", wants=wants)
+    assert ips(planned(web, nodes=confirmed)["web"]) == expected
+
+
 def test_a_pool_of_one_nodes_ip_stays_usable_if_that_node_routes_for_the_others() -> None:
     edge = Nodes(ROUTED.gateways, gateways=ROUTED.gateways)
     web = planned(a_service(), config=a_config(a_pool("main", "192.168.20.10/32")), nodes=edge)["web"]

@@ -91,6 +91,7 @@ def test_a_fault_is_named_with_its_line_and_remedy(text: str, line: int, said: s
         ),
         (SERVICE % "metallb.universe.tf/pool-name: main", 3, "(did you mean metallb.io/address-pool?)"),
         (SERVICE % "metallb.io/loadBalancerIP: 192.0.2.1", 3, "(did you mean metallb.io/loadBalancerIPs?)"),
+        (SERVICE % "metalb.io/address-pool: main", 1, "a new Service would stay pending"),
         (SERVICE % "lb.metallb-py.io/reserved: 192.0.2.1", 3, "(it belongs on a IPAddressPool)"),
         (SERVICE % "lb.metallb-py.io/keep-address-for: long", 1, "keep-address-for"),
         (SERVICE % "lb.metallb-py.io/direct-server-return: 'True'", 3, 'invalid value "True"'),

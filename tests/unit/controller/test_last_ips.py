@@ -1,0 +1,106 @@
+"""A deleted Service's IP goes back to its name, and to others only on request or when the pool has no other."""
+
+import pytest
+
+from controller.decide.last_ips import MAX_SERVICES
+from controller.decide.world import FamilyPolicy
+from tests.support.builders import a_pool, a_service
+from tests.support.controller.planners import Site
+
+
+def site_without(*deleted, ranges="10.0.0.0/30", **fields):
+    """Return a site that has had the Services a and b, with the first two IPs."""
+    site = Site()
+    site.pools(lan=ranges)
+    site.put(a_service("a", **fields), a_service("b", **fields))
+    for name in deleted:
+        site.now += 1
+        site.delete(name)
+    return site
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_the_ip_goes_back_to_its_name_and_not_to_another_namespace(restart):
+    site = site_without("a", "b")
+    site.now += 30 * 86400
+    if restart:
+        site.restart()
+    site.put(a_service("other", namespace="x"))
+    assert site.put(a_service("b", uid="new")) == {"other": "10.0.0.2", "b": "10.0.0.1"}
+    assert site.planner.retention.last.entries.keys() == {"default/a"}
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_pool_without_other_ips_hands_out_the_one_that_has_been_free_longest(restart):
+    site = site_without("b", "a", ranges="10.0.0.0/31")
+    if restart:
+        site.restart()
+    assert site.put(a_service("c")) == {"c": "10.0.0.1"}
+    assert site.planner.retention.last.entries.keys() == {"default/a"}
+    assert site.put(a_service("b", uid="new")) == {"c": "10.0.0.1", "b": "10.0.0.0"}
+
+
+def test_another_namespace_gets_the_ip_on_request():
+    site = site_without("a")
+    assert site.put(a_service("c", namespace="x", wants="10.0.0.0"))["c"] == "10.0.0.0"
+
+
+def test_a_recreated_service_is_served_before_an_older_one():
+    site = site_without("a", ranges="10.0.0.0/31")
+    assert site.put(a_service("c"), a_service("a", uid="new", created=9)) == {"a": "10.0.0.0", "b": "10.0.0.1", "c": ""}
+
+
+def test_a_pair_goes_back_when_deletion_and_recreation_are_seen_at_once():
+    dual = {"cluster_ips": "10.96.0.1 fd00::1", "policy": FamilyPolicy.REQUIRE_DUAL}
+    site = site_without("a", ranges="10.0.0.0/30,fc00::/126", **dual)
+    assert site.put(a_service("b", uid="new", **dual)) == {"b": "10.0.0.1 fc00::1"}
+
+
+def test_services_that_shared_an_ip_both_get_it_back():
+    site = site_without("a")
+    sharers = [a_service(name, sharing_key="k", ports=port) for name, port in (("tcp", "TCP/53"), ("udp", "UDP/53"))]
+    assert site.put(*sharers) == {"b": "10.0.0.1", "tcp": "10.0.0.2", "udp": "10.0.0.2"}
+    site.delete("tcp")
+    site.delete("udp")
+    site.put(sharers[0])
+    assert site.planner.retention.last.of("default/udp")
+    assert site.put(sharers[1]) == {"b": "10.0.0.1", "tcp": "10.0.0.2", "udp": "10.0.0.2"}
+
+
+def test_sharing_comes_before_the_ip_of_a_deleted_service():
+    site = site_without("a", ranges="10.0.0.0-10.0.0.2")
+    site.put(a_service("tcp", sharing_key="k"))
+    assert site.put(a_service("udp", sharing_key="k", ports="UDP/80"))["udp"] == "10.0.0.2"
+
+
+@pytest.mark.parametrize(
+    ("other", "lan", "expected"),
+    [
+        ({}, {}, "10.0.0.0"),
+        ({"pinned": True}, {}, "192.0.2.0"),
+        ({}, {"auto_assign": False}, "192.0.2.0"),
+        ({"auto_assign": False}, {"reserved": "10.0.0.0"}, "10.0.0.2"),
+    ],
+)
+def test_the_ip_goes_back_only_if_a_new_service_could_get_it(other, lan, expected):
+    site = site_without("a")
+    site.configure(a_pool("first", "192.0.2.0/30", **other), a_pool("lan", "10.0.0.0/30", **lan))
+    assert site.put(a_service("a", uid="new"))["a"] == expected
+
+
+def test_the_ips_are_forgotten_with_their_pool():
+    site = site_without("a", "b")
+    site.pools()
+    site.pools(lan="10.0.0.0/30")
+    assert site.put(a_service("b", uid="new")) == {"b": "10.0.0.0"}
+
+
+@pytest.mark.parametrize(("ranges", "remembered"), [("10.0.0.0/29", 8), ("10.0.0.0/16", MAX_SERVICES)])
+def test_short_lived_services_leave_a_bounded_number_of_entries(ranges, remembered):
+    site = Site()
+    site.pools(lan=ranges)
+    for number in range(MAX_SERVICES + 10):
+        site.put(a_service(f"job-{number}"))
+        site.delete(f"job-{number}")
+    assert len(site.planner.retention.last.entries) == remembered
+    assert site.planner.retention.last.of(f"default/job-{MAX_SERVICES + 9}")
