@@ -305,7 +305,7 @@ async def test_two_owners_of_a_shared_ip_raise_an_event(cluster: Cluster) -> Non
         await until(lambda: not len(node.recorder.correlator), "written")
         events, _ = await cluster.client.list(EVENTS, namespace="default")
         (message,) = (event.document["message"] for event in events if event.document["reason"] == "SharedIPSplit")
-        assert message.startswith("a and b both answer. Upgrade")
+        assert message.startswith("a and b both answer. Finish the migration")
 
 
 async def test_a_service_that_is_gone_gets_no_event(cluster: Cluster) -> None:
