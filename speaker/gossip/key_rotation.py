@@ -59,7 +59,7 @@ class KeyRotation:
     def _add(self, secret: bytes) -> None:
         keys = metallb_keyring(secret).keys
         already_known = set(keys) <= set(self._keyring.keys)
-        if not secret or self._full or already_known:
+        if not secret.strip() or self._full or already_known:
             return
         if len(self._keyring) >= KEYS_MAX:
             self._full = True

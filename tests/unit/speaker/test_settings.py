@@ -82,6 +82,13 @@ def test_invalid_setting_is_reported(arguments: list[str], complaint: str) -> No
         read(arguments, {})
 
 
+@pytest.mark.parametrize("secret", ["", "\n", " \t\r\n"])
+def test_empty_key_file_is_refused(tmp_path: Path, secret: str) -> None:
+    (tmp_path / "secretkey").write_text(secret)
+    with pytest.raises(FlagError, match=r"secretkey is empty.*delete the Secret"):
+        read([*NODE, "--ml-bindaddr=::1", "--ml-labels=x", f"--ml-secret-key-path={tmp_path}"], {})
+
+
 @pytest.mark.parametrize("mode", ["native", "frr", "frr-k8s"])
 def test_every_mode_of_metallbs_bgp_is_accepted(mode: str) -> None:
     assert read(NODE, {"METALLB_BGP_TYPE": mode}).bgp_type == mode
