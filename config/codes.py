@@ -384,7 +384,7 @@ _ALL: Final = (
     Code(
         "LB045",
         "Conflict detection in progress",
-        "The pool has lb.metallb-py.io/ask-first, so IPs are checked for conflicts before their first announcement.",
+        "A new layer 2 IP is checked for conflicts before its first announcement.",
         "Wait a few seconds; the IP is announced unless another host uses it.",
         Symptom.UNANNOUNCED,
         ("ASKING_FIRST",),

@@ -1,6 +1,6 @@
 """The annotation in which speakers report pool IPs that foreign hosts use. Pure.
 
-In pools with lb.metallb-py.io/ask-first, a speaker records conflicts on its ConfigurationState and probes them again later.
+A speaker records conflicts on its ConfigurationState and probes them again later.
 Until they clear, the controller does not allocate these IPs.
 """
 

@@ -132,9 +132,8 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(PING, "true", "The announcing node answers ping."),
             Annotation(
                 ASK_FIRST,
-                "true",
-                "IP conflict detection: check each IP before its first announcement. "
-                "On a conflict, the Service gets another IP.",
+                "false",
+                "Turns off IP conflict detection: new layer 2 IPs are announced at once, even if another host has them.",
             ),
             Annotation(KEEP_AT_MOST, "1h", "Maximum IP retention for deleted Services; 0s disables it."),
         ),

@@ -50,8 +50,6 @@ from metallb_py.telemetry.log_protocol import Logger
 PACE: Final = QueueLimits(concurrent=4, delay_s=1.0, first_retry_s=1.0)
 RECHECK_S: Final = 60.0
 """How often to recheck an unannounced Service: the reason may change without a new report."""
-CONFLICT_DETECTION_S: Final = 7.0
-"""The longest time that conflict detection (RFC 5227) delays the first announcement of an IP."""
 ROLLOUT_S: Final = 60.0
 """How long a node keeps its IPs while its speaker is replaced."""
 STEP_S: Final = 1.0
@@ -348,10 +346,9 @@ class AnnouncedConditions:
             return None if self._reports_forbidden() else current
 
         now = asyncio.get_running_loop().time()
-        grace_s = self._grace_s(service)
         unannounced_since = self._unannounced_since.setdefault(service.key, now)
-        if now - unannounced_since < grace_s:
-            self._due[service.key] = unannounced_since + grace_s
+        if now - unannounced_since < GRACE_S:
+            self._due[service.key] = unannounced_since + GRACE_S
             return current
         if evidence.unverified or evidence.session_down:
             return condition_for(service, Facts(evidence=evidence, config=config))
@@ -375,13 +372,6 @@ class AnnouncedConditions:
             sharer_announced=service.sharing.different_pods and self._is_sharer_announced(service, self._site.speakers),
         )
         return condition_for(service, facts)
-
-    def _grace_s(self, service: Service) -> float:
-        """Return how long a Service may be unannounced before that is reported."""
-        pool = self._configuration.compiled.config.pool_of(service.recorded.addresses)
-        if pool is not None and pool.conflict_detection:
-            return GRACE_S + CONFLICT_DETECTION_S
-        return GRACE_S
 
     def _is_sharer_announced(self, service: Service, speakers: Speakers) -> bool:
         addresses = set(service.recorded.addresses)

@@ -1,4 +1,4 @@
-"""The state machine of IP conflict detection (RFC 5227). No I/O; conflict_detection.py drives it.
+"""The state machine of IP conflict detection. No I/O; conflict_detection.py drives it.
 
 Only IPs that no node has announced yet are held back. An IP that exists when this speaker starts, or that another node owned,
 is announced immediately, unless the Service's conditions show that it was never announced (speaker/inputs/conditions.py). An IP
@@ -29,7 +29,7 @@ class _CheckedAddress(msgspec.Struct):
 
     announced_at: float = math.inf
     verified: bool = False
-    """Whether this node probed or announced it, or saw it in use by an earlier Service; otherwise `announced_at` is an
+    """Whether this node probed or announced it, or saw it in use by a Service; otherwise `announced_at` is an
     assumption.
     """
 
@@ -66,7 +66,11 @@ class ConflictState:
 
     def covers(self, address: IPAddress) -> bool:
         """Return whether an IP is in a pool with conflict detection."""
-        return any(address in pool for pool in self._pools.values())
+        return self.pool_of(address) is not None
+
+    def pool_of(self, address: IPAddress) -> Pool | None:
+        """Return an IP's pool, if that has conflict detection."""
+        return next((pool for pool in self._pools.values() if address in pool), None)
 
     def result(self, address: IPAddress) -> ProbeState | bytes:
         """Return the MAC address of the foreign host that uses an IP; else FREE if it may be announced, or PENDING a probe."""
@@ -82,23 +86,21 @@ class ConflictState:
     def sync(self, config: Config, services: Mapping[ServiceKey, Service]) -> None:
         """Apply the pools and Services, before any decision about them.
 
-        When a pool enables conflict detection, the IPs that its Services had at the previous sync count as announced; so do all
-        IPs found at startup. An IP that appeared before its pool is new.
+        The IPs found at startup count as announced. So do those that a Service had before a pool with conflict detection
+        contained them, as when the pool is recreated.
         """
         known, had = self._config, self._services
         self._config, self._services = config, services
         if config is known:
             return
-        before, self._pools = self._pools, {name: pool for name, pool in config.pools.items() if pool.conflict_detection}
-        newly_enabled = [pool for name, pool in self._pools.items() if name not in before]
+        self._pools = {name: pool for name, pool in config.pools.items() if pool.conflict_detection}
         for address in [one for one in {**self._addresses, **self.taken} if not self.covers(one)]:
             self._forget(address)
             self.taken.pop(address, None)
-        for one in (services if known is None else had).values() if newly_enabled else ():
-            if known is None or known.pool_of(one.addresses) is not None:
-                for address in one.addresses:
-                    if any(address in pool for pool in newly_enabled):
-                        self._addresses.setdefault(address, _CheckedAddress()).announced_at = -math.inf
+        for service in (services if known is None else had).values():
+            for address in service.addresses:
+                if address not in self._addresses and self.covers(address):
+                    self._addresses[address] = _CheckedAddress(announced_at=-math.inf)
 
     def follow(self, address: IPAddress, winner: NodeName | None, now: float, *, answering: bool, unused: bool) -> None:
         """Update whether an IP needs a conflict probe before this node announces it, given the winner of its election.
@@ -111,11 +113,14 @@ class ConflictState:
             reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S
             self._addresses[address] = _CheckedAddress(announced_at=-math.inf if reused else math.inf, verified=reused)
         one = self._addresses[address]
-        if winner == self._me:
-            one.verified |= answering
+        if winner == self._me and answering:
+            one.verified = True
+            self.clear(address, now)
+        elif winner == self._me:
             if unused and not one.verified:
                 one.announced_at = math.inf
         elif winner is not None:  # Another node announces it, now or after its own probes.
+            one.verified |= not unused
             self.clear(address, now + CONFLICT_DETECTION_SCHEDULE.max_duration_s)
 
     def clear(self, address: IPAddress, announced_at: float) -> None:

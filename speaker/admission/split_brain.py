@@ -21,7 +21,7 @@ from speaker.layer2.probe.arp_probe import ProbeResult, ProbeSchedule
 from speaker.layer2.probe.prober import AddressProber
 
 SPLIT_BRAIN_SCHEDULE: Final = ProbeSchedule(
-    count=3, max_initial_delay_s=1.0, min_interval_s=0.5, max_interval_s=0.7, listen_s=0.7, collect_all=True
+    count=3, max_initial_delay_s=0.3, min_interval_s=0.5, max_interval_s=0.55, listen_s=0.7
 )
 """The timing of split brain probes, which outlasts a failover. The random delays let one of two such speakers go first."""
 REPROBE_S: Final = 1.0

@@ -1,4 +1,4 @@
-"""Speakers ask the lab's switch before they announce a new address, where the pool wants that."""
+"""Speakers ask the lab's switch before they announce a new address."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import signal
 
 import pytest
 
-from config.rules import ASK_FIRST
 from lab.harness.site import SYSTEM
 from lab.waiting import wait_for
 from tests.e2e.installed import install, opened
@@ -25,13 +24,13 @@ def installed(lab: Lab) -> Lab:
 
 
 async def test_conflicting_ip_is_replaced(installed: Lab) -> None:
-    """The client has the first address of a pool that asks first."""
+    """The client has the first address of a pool."""
     lab = installed
     async with opened(lab) as user:
         taken, free = lab.topology.network[150], lab.topology.network[151]
         lab.run_on("client", "ip", "address", "add", f"{taken}/32", "dev", "eth0")
         try:
-            metadata = {"name": "asking", "namespace": SYSTEM, "annotations": {ASK_FIRST: "true"}}
+            metadata = {"name": "asking", "namespace": SYSTEM}
             pool = {"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": metadata}
             lab.user.apply_documents([pool | {"spec": {"addresses": [f"{taken}-{free}"]}}])
             await user.write("L2Advertisement", "asking", ipAddressPools=["asking"])
@@ -54,7 +53,7 @@ async def test_restarted_speakers_probe_an_ip_that_was_assigned_while_they_were_
         lab.run_on("client", "ip", "address", "add", f"{taken}/32", "dev", "eth0")
         speakers = lab.pids("speaker", "speaker").values()
         try:
-            metadata = {"name": "asking", "namespace": SYSTEM, "annotations": {ASK_FIRST: "true"}}
+            metadata = {"name": "asking", "namespace": SYSTEM}
             pool = {"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": metadata}
             lab.user.apply_documents([pool | {"spec": {"addresses": [f"{taken}/32"]}}, a_deployment("pinned")])
             await user.write("L2Advertisement", "asking")

@@ -78,7 +78,7 @@ def lines_for_new_services(existing, *, recommended):
         with counting_lines() as counted:
             for number in range(NEW):
                 create(number, "10.129.0")
-                await asyncio.sleep(1)
+                await asyncio.sleep(2)
         assert len(controls.lines("address_announced")) == announced + NEW
         lines.update(counted)
 

@@ -91,15 +91,15 @@ class AddressProber:
                 self._log.warning("interface_not_asked", interface=key[0], protocol=key[1].value, error=str(error))
 
     def _read(self, key: Key) -> None:
-        read, effects, ignored = (arp.read if key[1] is Protocol.ARP else ndp.read), list[Effect](), self._ignored()
+        read = arp.read if key[1] is Protocol.ARP else ndp.read
+        ignored = self._ignored()
         try:
             for frame in self._sockets[key].frames():
                 message = read(frame)
                 if not isinstance(message, arp.Drop | ndp.Drop) and frame[6:12] not in ignored:
-                    effects += self._scheduler.receive(key[0], message, self._loop.time())
+                    self._scheduler.receive(key[0], message, self._loop.time())
         except OSError as error:
             self._log.debug("interface_read_failed", interface=key[0], protocol=key[1].value, error=str(error))
-        self._apply_effects(effects)
 
     def _apply_effects(self, effects: Iterable[Effect]) -> None:
         macs, done = self._macs(), False

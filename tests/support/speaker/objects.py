@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from config.rules import ASK_FIRST
 from metallb_py.kube import objects
 from metallb_py.kube.resources import IP_ADDRESS_POOLS, L2_ADVERTISEMENTS
 
@@ -43,12 +44,14 @@ def node(name: str, labels: dict[str, str] | None = None, **conditions: str) -> 
     return made
 
 
-def pool(name: str, addresses: str, generation: int = 1) -> objects.RawObject:
+def pool(name: str, addresses: str, generation: int = 1, *, conflict_detection: bool = False) -> objects.RawObject:
+    """Return a pool. Without conflict detection, its new IPs are announced in the step that decides about them."""
+    annotations = {} if conflict_detection else {ASK_FIRST: "false"}
     return IP_ADDRESS_POOLS.from_mapping(
         {
             "apiVersion": "metallb.io/v1beta1",
             "kind": "IPAddressPool",
-            "metadata": {"name": name, "namespace": "metallb-system", "generation": generation},
+            "metadata": {"name": name, "namespace": "metallb-system", "generation": generation, "annotations": annotations},
             "spec": {"addresses": [addresses]},
         }
     )

@@ -89,7 +89,7 @@ def a_condition(status: str, reason: str, message: str, since: str = "") -> dict
 @pytest.mark.parametrize(
     ("before", "after", "conditions"),
     [
-        (None, YES, [a_condition("True", "HoldsAddress", "m", NOW)]),
+        (None, YES, [a_condition("True", "HoldsAddress", "m", "1970-01-01T00:00:00Z")]),
         (NO, YES, [a_condition("True", "HoldsAddress", "m", NOW)]),
         (NO, OTHER_NO, [a_condition("False", "NoPools", "n")]),
         (YES, YES, None),
@@ -102,6 +102,15 @@ def test_the_condition_is_patched_only_when_it_changes(
 ) -> None:
     patch = status_patch(a_write(replace(ONE, condition=before), replace(ONE, condition=after)), NOW)
     assert patch.get("status") == (None if conditions is None else {"conditions": conditions})
+
+
+def test_only_a_new_ip_is_assigned_now() -> None:
+    """Speakers probe an IP that has just been assigned. One that MetalLB has assigned must not wait for that."""
+    assigned = replace(ONE, condition=YES)
+    for before, since in ((NONE, NOW), (ONE, "1970-01-01T00:00:00Z")):
+        write = a_write(before, assigned)
+        for written in (status_patch(write, NOW), replacement(write, {}, NOW)):
+            assert written["status"]["conditions"] == [a_condition("True", "HoldsAddress", "m", since)]
 
 
 def test_put_preserves_other_conditions() -> None:

@@ -78,8 +78,15 @@ class Stage:
             open_socket=self.probe_wires,
         )
         self.annotations, self.can_annotate = {}, True
+        self.kernels_reply = False
         self.conflicts = ConflictDetector(
-            ME, prober, self._recheck, self.log, annotate=self.annotations.update, can_annotate=lambda: self.can_annotate
+            ME,
+            prober,
+            self._recheck,
+            self.log,
+            annotate=self.annotations.update,
+            can_annotate=lambda: self.can_annotate,
+            kernels_reply=lambda: self.kernels_reply,
         )
         self.admission = Admission(
             plan,

@@ -8,29 +8,22 @@ import pytest
 from scapy.layers.l2 import ARP, Ether
 
 from config import ip_conflicts
-from config.rules import ASK_FIRST
 from lab.waiting import until
-from metallb_py.kube.resources import IP_ADDRESS_POOLS
-from speaker.layer2.probe.arp_probe import ProbeSchedule, ProbeScheduler
-from tests.support.builders_speaker import MAC, OTHER_MAC, VIP
+from tests.support.builders_speaker import MAC, OTHER_MAC, VIP, nodes
 from tests.support.speaker.objects import endpoints, pool, service
 from tests.support.wires import RecordingWire
 from tests.unit.speaker.stage import ME, WEB, Stage
 
-SOON = ProbeSchedule(max_initial_delay_s=0, min_interval_s=0.01, max_interval_s=0.01, listen_s=0.05)
 ANNOUNCED = [(1, "192.0.2.10"), (2, "192.0.2.10")]
 
 
 class Harness:
     """The speaker of a stage, with separate sockets for its probes."""
 
-    def __init__(self, stage: Stage, manner: ProbeSchedule) -> None:
+    def __init__(self, stage: Stage) -> None:
         self.stage, self.wires, self.told = stage, stage.probe_wires, stage.annotations
-        stage.conflicts._prober._scheduler = ProbeScheduler(manner, lambda: 0.5)
         stage.sync()
-        document = pool("default", "192.0.2.0/24", generation=2).document
-        document["metadata"]["annotations"] = {ASK_FIRST: "true"}
-        stage.put(IP_ADDRESS_POOLS.from_mapping(document))
+        stage.put(pool("default", "192.0.2.0/24", generation=2, conflict_detection=True))
 
     async def begin(self) -> RecordingWire:
         """Give a Service its IP; return the socket on which the first probe was sent."""
@@ -41,10 +34,8 @@ class Harness:
 
 
 @pytest.fixture
-async def patient(stage: Stage) -> AsyncIterator[Harness]:
-    """A detector that waits for replies longer than any test runs."""
-    made = Harness(stage, ProbeSchedule(max_initial_delay_s=0, min_interval_s=999, max_interval_s=999))
-    yield made
+async def detector(stage: Stage) -> AsyncIterator[Harness]:
+    yield Harness(stage)
     stage.conflicts.close()
 
 
@@ -56,20 +47,20 @@ def claim_from(mac: bytes) -> bytes:
     )
 
 
-async def test_announces_after_three_probes_and_closes_socket(stage: Stage) -> None:
-    asking = Harness(stage, SOON)
+async def test_announces_after_two_probes_and_closes_socket(stage: Stage) -> None:
+    asking = Harness(stage)
     wire = await asking.begin()
     await until(lambda: stage.log.facts("address_announced"), "an announcement")
     assert stage.sent_frames()[:2] == ANNOUNCED
-    assert [Ether(frame)[ARP].psrc for frame in wire.sent] == ["0.0.0.0"] * 3
+    assert [Ether(frame)[ARP].psrc for frame in wire.sent] == ["0.0.0.0"] * 2
     await until(lambda: wire.closed, "the socket closed")
     assert asking.told == {ip_conflicts.TAKEN_ADDRESSES: None}
 
 
-async def test_conflict_is_reported_to_user_and_controller(patient: Harness) -> None:
-    wire, stage = await patient.begin(), patient.stage
+async def test_conflict_is_reported_to_user_and_controller(detector: Harness) -> None:
+    wire, stage = await detector.begin(), detector.stage
     wire.deliver(claim_from(OTHER_MAC))
-    await until(lambda: patient.told[ip_conflicts.TAKEN_ADDRESSES], "what is told")
+    await until(lambda: detector.told[ip_conflicts.TAKEN_ADDRESSES], "what is told")
     await stage.settled()
     decision = stage.reconciler.report().plan.services[WEB]
     assert (decision.reason, decision.announcing, stage.sent_frames()) == ("ADDRESS_TAKEN", False, [])
@@ -77,22 +68,42 @@ async def test_conflict_is_reported_to_user_and_controller(patient: Harness) -> 
     due = stage.recorder.correlator.take()
     assert due is not None
     assert due.occurrence.reason == "AddressTaken"
-    assert ip_conflicts.read(patient.told[ip_conflicts.TAKEN_ADDRESSES] or "") == {VIP}
+    assert ip_conflicts.read(detector.told[ip_conflicts.TAKEN_ADDRESSES] or "") == {VIP}
 
 
-async def test_speaker_replies_are_no_conflict(patient: Harness) -> None:
-    wire, stage = await patient.begin(), patient.stage
+async def test_speaker_replies_are_no_conflict(detector: Harness) -> None:
+    wire, stage = await detector.begin(), detector.stage
     stage.macs[ME] = [OTHER_MAC]
     wire.deliver(claim_from(OTHER_MAC))
     wire.deliver(claim_from(MAC))
-    await until(lambda: not wire._incoming, "both read")
-    await stage.settled()
-    assert stage.reconciler.report().plan.services[WEB].reason == "ASKING_FIRST"
-    assert patient.told == {ip_conflicts.TAKEN_ADDRESSES: None}
+    await until(lambda: stage.log.facts("address_announced"), "an announcement")
+    assert detector.told == {ip_conflicts.TAKEN_ADDRESSES: None}
 
 
-async def test_missing_permission_disables_probes_and_warns_once(patient: Harness) -> None:
-    stage = patient.stage
+async def test_a_switch_that_names_this_node_from_its_cache_is_no_conflict(detector: Harness) -> None:
+    wire = await detector.begin()
+    reply = claim_from(MAC)
+    wire.deliver(reply[:6] + OTHER_MAC + reply[12:])
+    await until(lambda: detector.stage.log.facts("address_announced"), "an announcement")
+    assert detector.told == {ip_conflicts.TAKEN_ADDRESSES: None}
+
+
+@pytest.mark.parametrize("cause", ["a speaker of MetalLB", "IPVS without strictARP"])
+async def test_a_reply_that_may_be_a_nodes_is_only_logged(detector: Harness, cause: str) -> None:
+    wire, stage = await detector.begin(), detector.stage
+    if cause == "a speaker of MetalLB":
+        stage.members = nodes("a c")
+        stage.dirty.set()
+    else:
+        stage.kernels_reply = True
+    wire.deliver(claim_from(OTHER_MAC))
+    await until(lambda: stage.log.facts("address_announced"), "an announcement")
+    assert stage.log.facts("address_may_be_taken") == [{"address": "192.0.2.10", "by": [OTHER_MAC.hex(":")]}]
+    assert detector.told == {ip_conflicts.TAKEN_ADDRESSES: None}
+
+
+async def test_missing_permission_disables_probes_and_warns_once(detector: Harness) -> None:
+    stage = detector.stage
     stage.can_annotate = False
     await stage.settled()
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
@@ -101,12 +112,12 @@ async def test_missing_permission_disables_probes_and_warns_once(patient: Harnes
     stage.can_annotate = True
     stage.put(service("web", "192.0.2.10", metadata={"labels": {"a": "b"}}), service("other"))
     await stage.settled()
-    assert patient.wires.open == {}
+    assert detector.wires.open == {}
     assert len(stage.log.facts("network_not_asked_first")) == 1
 
 
 async def test_no_warning_before_first_state_write(stage: Stage) -> None:
-    Harness(stage, SOON)
+    Harness(stage)
     stage.can_annotate = False
     stage.put(service("web", "192.0.2.10"), endpoints("b"))  # Before the first sync.
     await stage.settled()

@@ -21,7 +21,7 @@ from tests.support.speaker.objects import endpoints, service
 from tests.support.wires import RecordingWire, Wires
 from tests.unit.speaker.stage import Stage
 
-SOON = ProbeSchedule(count=1, max_initial_delay_s=0, listen_s=0.1, collect_all=True)
+SOON = ProbeSchedule(count=1, min_interval_s=0, max_interval_s=0, listen_s=0.1)
 THEM = OTHER_MAC.hex(":")
 HAS_IT = ARP(op=2, hwsrc=THEM, psrc="192.0.2.10", hwdst=MAC.hex(":"), pdst="0.0.0.0")
 

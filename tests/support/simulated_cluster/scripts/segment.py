@@ -41,11 +41,13 @@ class Segment:
         self._switch = controls.cluster.switch
         self._client = self._switch.outsiders["client"]
         self._foreign_host = self._switch.outsiders["r2"]
+        self._proxy_mac = b""
         self._ips: list[IPAddress] = []
         self._answers: dict[IPAddress, set[str]] = defaultdict(set)
         pool = plan.pool("layer2")
         pool["spec"]["addresses"] = [f"{first}-{first + POOL_SIZE}" for first in FIRST_IPS.values()]
-        pool["metadata"]["annotations"] = {ASK_FIRST: str(conflict_detection).lower()}
+        if not conflict_detection:
+            pool["metadata"]["annotations"] = {ASK_FIRST: "false"}
         controls.cluster.configure(pool)
         controls.cluster.configure(plan.advertisement("layer2", controls.cluster.layout))
         self.set_health_checks(lambda _: SERVING)
@@ -56,6 +58,18 @@ class Segment:
         await self._controls.wait_for_pods()
         await asyncio.sleep(6)
         self._controls.world.spawn(self._keep_asking())
+
+    def start_proxy(self) -> None:
+        """Let another host answer every probe for an IP of the pool, as with proxy ARP or NDP."""
+        proxy = self._switch.outsiders["r1"]
+        self._proxy_mac = proxy.macs[FIRST]
+
+        def answer(frame: bytes) -> None:
+            ip, claimant = subject_of(frame)
+            if ip is not None and claimant is None and 0 <= int(ip) - int(FIRST_IPS[ip.version]) <= POOL_SIZE:
+                self._claim(proxy, ip)
+
+        self._switch.attach(proxy, FIRST, answer)
 
     def new_ip(self, version: int, ranking: str = "n1 n2 n3") -> IPAddress:
         """Return an unused IP for which the nodes rank in this order."""
@@ -103,7 +117,7 @@ class Segment:
 
     def _hear(self, frame: bytes) -> None:
         ip, mac = subject_of(frame)
-        if mac is None or mac == self._foreign_host.macs[FIRST]:
+        if mac is None or mac in {self._foreign_host.macs[FIRST], self._proxy_mac}:
             return
         node, _ = self._switch.port_of(mac)
         self._answers[ip].add(node.name)
@@ -112,11 +126,13 @@ class Segment:
 
     def _defend(self, frame: bytes) -> None:
         ip, _ = subject_of(frame)
-        if ip not in self.foreign:
-            return
-        mac = self._foreign_host.macs[FIRST]
+        if ip in self.foreign:
+            self._claim(self._foreign_host, ip)
+
+    def _claim(self, host, ip: IPAddress) -> None:
+        mac = host.macs[FIRST]
         announcement = arp.announcement(mac, ip, arp.REPLY) if ip.version == 4 else ndp.announcement(mac, ip.packed, ip)
-        self._switch.send(self._foreign_host, FIRST, announcement)
+        self._switch.send(host, FIRST, announcement)
 
 
 def subject_of(frame: bytes) -> tuple[IPAddress | None, bytes | None]:

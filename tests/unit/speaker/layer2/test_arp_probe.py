@@ -62,34 +62,42 @@ def timeline(made: ProbeScheduler) -> list[tuple[float, object]]:
     return told
 
 
-@pytest.mark.rfc(5227, "1.1")
-@pytest.mark.parametrize(("chance", "times"), [(0, [10, 11, 12, 14]), (1, [11, 13, 15, 17])])
-def test_ip_is_free_after_three_unanswered_probes(chance: float, times: list[float]) -> None:
+def test_ip_is_free_after_two_unanswered_probes() -> None:
     probe = SendProbe(ETH0, VIP)
-    assert timeline(probing(chance=chance)) == list(zip(times, [probe, probe, probe, ProbeResult(VIP, ())], strict=True))
-    assert times[-1] - 10 <= CONFLICT_DETECTION_SCHEDULE.max_duration_s
+    assert timeline(probing()) == [(10, probe), (10.2, probe), (11.2, ProbeResult(VIP, ()))]
+
+
+def test_delays_are_random_within_the_schedule() -> None:
+    schedule = ProbeSchedule(count=2, max_initial_delay_s=1, min_interval_s=1, max_interval_s=2, listen_s=2)
+    assert [at for at, _ in timeline(probing(schedule, chance=0))] == [10, 11, 13]
+    assert [at for at, _ in timeline(probing(schedule, chance=1))] == [11, 13, 10 + schedule.max_duration_s]
 
 
 @pytest.mark.rfc(5227, "2.1.1")
-@pytest.mark.parametrize("message", [HAS_IT, USES_IT, WANTS_IT], ids=["has it", "uses it", "wants it, too"])
-def test_arp_conflict_ends_probing(message: Message) -> None:
-    made = probing()
-    made.tick(10.5)
-    assert made.receive(ETH0, message, 10.75) == [ProbeResult(VIP, (Reply(OTHER_MAC, ETH0, 0.25),))]
-    assert timeline(made) == []
-
-
-@pytest.mark.parametrize(("message", "ends"), [(HAS_SIX, True), (WANTS_SIX, True), (ASKS_FOR_SIX, False)])
-def test_ndp_conflict_ends_probing(message: Message, *, ends: bool) -> None:
-    made = probing(CONFLICT_DETECTION_SCHEDULE, 0.5, SIX)
-    assert bool(made.receive(ETH0, message, 10.2)) == ends
+@pytest.mark.parametrize(
+    ("address", "message", "is_claim"),
+    [
+        (VIP, HAS_IT, True),
+        (VIP, USES_IT, True),
+        (VIP, WANTS_IT, False),
+        (SIX, HAS_SIX, True),
+        (SIX, WANTS_SIX, False),
+        (SIX, ASKS_FOR_SIX, False),
+    ],
+)
+def test_only_a_claim_is_a_reply(address: IPAddress, message: Message, *, is_claim: bool) -> None:
+    made = probing(address=address)
+    made.tick(10)
+    made.receive(ETH0, message, 10.125)
+    replies = (Reply(OTHER_MAC, ETH0, 0.125),) if is_claim else ()
+    assert timeline(made)[-1][1] == ProbeResult(address, replies)
 
 
 def test_requests_and_other_interfaces_are_no_conflict() -> None:
     made = probing()
     made.tick(10.5)
-    assert made.receive(ETH0, ASKS_FOR_IT, 11) == []
-    assert made.receive(ETH1, HAS_IT, 11) == []
+    made.receive(ETH0, ASKS_FOR_IT, 11)
+    made.receive(ETH1, HAS_IT, 11)
     assert timeline(made)[-1][1] == ProbeResult(VIP, ())
 
 
@@ -97,7 +105,7 @@ def test_diagnostic_probe_collects_only_owners() -> None:
     made = probing(DIAGNOSTIC_SCHEDULE)
     assert made.tick(10) == [SendProbe(ETH0, VIP)]
     for message, at in ((WANTS_IT, 10.1), (HAS_IT, 10.2), (HAS_IT, 10.4)):
-        assert made.receive(ETH0, message, at) == []
+        made.receive(ETH0, message, at)
     assert timeline(made)[-1] == (11, ProbeResult(VIP, (Reply(OTHER_MAC, ETH0, pytest.approx(0.2)),)))
 
 
@@ -110,8 +118,8 @@ def test_cancelled_or_restarted_probe_has_no_stale_result() -> None:
     made.probe(VIP, (ETH1,), 20.5)
     assert list(made.pending()) == [(ETH1, VIP)]
     told = timeline(made)
-    assert [one for _, one in told] == [SendProbe(ETH1, VIP)] * 3 + [ProbeResult(VIP, ())]
-    assert told[0][0] == pytest.approx(21)
+    assert [one for _, one in told] == [SendProbe(ETH1, VIP)] * 2 + [ProbeResult(VIP, ())]
+    assert told[0][0] == pytest.approx(20.5)
 
 
 @pytest.mark.rfc(5227, "2.1.1")

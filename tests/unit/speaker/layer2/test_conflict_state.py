@@ -18,7 +18,8 @@ from speaker.decide.world import Service, World
 from speaker.layer2.probe.arp_probe import ProbeResult, Reply
 from tests.support.builders_speaker import ETH0, OTHER_MAC, VIP, a_config, a_pool, a_service, a_world
 
-ASKING = a_config(pools=(replace(a_pool(), conflict_detection=True),))
+ASKING = a_config()
+OPTED_OUT = a_config(pools=(replace(a_pool(), conflict_detection=False),))
 STRANGER = (Reply(OTHER_MAC, ETH0, 0.1),)
 
 
@@ -172,14 +173,14 @@ def test_service_deletion_cancels_probe(node: Node) -> None:
 
 
 def test_detection_off_or_enabled_later_keeps_announcements() -> None:
-    node = Node(config=a_config())
+    node = Node(config=OPTED_OUT)
     node.sees()
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
     node.config = ASKING
     assert reason(node.sees(a_service())) is Reason.WON_ELECTION
     node.sees(a_service(), a_service("new", "192.0.2.11"))
     assert [str(one) for one in node.asks()] == ["192.0.2.11"]
-    node.config = a_config()
+    node.config = OPTED_OUT
     assert reason(node.sees(a_service("new", "192.0.2.11"))) is Reason.WON_ELECTION
     assert node.machine.taken == {}
 
@@ -187,11 +188,26 @@ def test_detection_off_or_enabled_later_keeps_announcements() -> None:
 def test_ip_seen_before_or_with_its_pool_is_new() -> None:
     elsewhere = a_config(pools=(a_pool("other", "198.51.100.0", "198.51.100.9"),))
     for first in ((), (a_service(),)):
-        node = Node(config=elsewhere)
+        node = Node(config=elsewhere, unused=True)
         node.sees()
         node.sees(*first)
         node.config = ASKING
         assert reason(node.sees(a_service())) is Reason.ASKING_FIRST
+
+
+def test_an_ip_in_service_is_not_probed_when_its_pool_is_recreated() -> None:
+    node = Node()
+    node.sees(a_service())
+    node.config = a_config(pools=(a_pool("other", "198.51.100.0", "198.51.100.9"),))
+    node.sees(a_service())
+    node.config = ASKING
+    assert reason(node.sees(a_service())) is Reason.WON_ELECTION
+
+
+def test_an_ip_in_service_is_not_probed_when_it_passes_to_a_new_service(node: Node) -> None:
+    node.sees(a_service(), names="b")
+    node.unused = True
+    assert reason(node.sees(a_service("heir"))) is Reason.WON_ELECTION
 
 
 def test_a_starting_speaker_probes_an_ip_that_no_node_has_announced() -> None:
