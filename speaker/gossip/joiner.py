@@ -36,6 +36,7 @@ class Joiner:
         others: Returns the nodes of the other running speaker Pods by IP; None until they are listed.
         on_key_mismatch: Gets the node of a live speaker without a common key, and a message.
         forming: Returns whether the cluster is still forming, so that no member announces yet.
+        others_may_be_off: Returns whether the nodes of the other speaker Pods may be without power.
         wake: Is set to request a call of sync().
         dirty: Is set to wake the reconcile loop, when `released` or `deferral` changes.
         log: The speaker's logger.
@@ -50,6 +51,7 @@ class Joiner:
         on_key_mismatch: Callable[[NodeName, str], None],
         *,
         forming: Callable[[], bool],
+        others_may_be_off: Callable[[], bool],
         wake: asyncio.Event,
         dirty: asyncio.Event,
         log: Logger,
@@ -60,6 +62,7 @@ class Joiner:
         self._others = others
         self._on_key_mismatch = on_key_mismatch
         self._forming = forming
+        self._others_may_be_off = others_may_be_off
         self._wake = wake
         self._dirty = dirty
         self._log = log
@@ -80,6 +83,7 @@ class Joiner:
         """
         self.join_state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed_pods: Mapping[IPAddress, NodeName] | None = None
+        self._listed_as_off = False
         self._last_members_event = MembersChanged(frozenset())
         self._logged_seeds.clear()
 
@@ -126,10 +130,17 @@ class Joiner:
     def _sync_pods(self, now: float) -> list[Effect]:
         """Pass the other speaker Pods to the state machine, if they have changed."""
         pods = self._others()
+        may_be_off = not self.released and self._others_may_be_off()
         # Testing identity first saves comparing thousands of Pods.
         unchanged = pods is self._listed_pods or pods == self._listed_pods
-        if pods is None or unchanged:
+        if pods is None or (unchanged and may_be_off == self._listed_as_off):
             return []
+        self._listed_as_off = may_be_off
+        if not unchanged:
+            self._note_pods(pods)
+        return self.join_state.handle(PodsListed(pods, may_be_off), now)
+
+    def _note_pods(self, pods: Mapping[IPAddress, NodeName]) -> None:
         self._listed_pods = pods
         self._logged_seeds.clear()
         self.key_mismatches.listed(pods)
@@ -137,7 +148,6 @@ class Joiner:
             self._log.info("speaker_pods_listed", count=len(pods), others=sorted(pods.values()))
         else:
             self._log.info("speaker_pods_listed", count=len(pods))
-        return self.join_state.handle(PodsListed(pods), now)
 
     def _perform(self, effects: Sequence[Effect], agent: Agent, group: asyncio.TaskGroup) -> None:
         for effect in effects:

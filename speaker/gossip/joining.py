@@ -7,6 +7,9 @@ its effects.
 
 When all speakers start together, the first to join would take IPs that belong to the others. So while no member announces yet,
 a speaker also waits for as long as the membership grows.
+
+After a power cut, the Pods of nodes that are still off stay listed. So a speaker that has reason to expect that gives up early.
+That gives no IP two owners, because it then probes each IP first (deferral.py).
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ ALONE_S = 3.0
 before the membership counts as settled."""
 JOIN_WAIT_MAX_S = 15.0
 """The longest that unresponsive Pods can hold back announcements."""
+OTHERS_OFF_WAIT_S = 0.8
+"""That limit if the other nodes may be off. A running speaker answers within milliseconds."""
 SETTLE_S = 0.05
 """How long to wait for concurrent attempts after the first answer, which may come from a new speaker."""
 RETRY_S = 1.0
@@ -52,9 +57,13 @@ LOST_JOIN_TIMEOUT_S = 1.5
 
 
 class PodsListed(msgspec.Struct, frozen=True):
-    """The running speaker Pods other than our own, by address, each with its node."""
+    """The running speaker Pods other than our own, by address, each with its node.
+
+    Their nodes `may_be_off` if this one has just booted, or if none of them is Ready.
+    """
 
     others: Mapping[IPAddress, NodeName]
+    may_be_off: bool = False
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
@@ -83,6 +92,7 @@ class ReleaseCause(StrEnum):
 
     JOINED = "joined"
     ALONE = "alone"
+    OTHERS_OFF = "othersOff"
     NOBODY_ANSWERED = "nobodyAnswered"
 
 
@@ -112,6 +122,7 @@ class JoinState:
     def __init__(self, rng: Rng) -> None:
         self._rng = rng
         self._others: Mapping[IPAddress, NodeName] | None = None
+        self._others_may_be_off = False
         self._members: frozenset[NodeName] = frozenset()
         self._in_flight: set[IPAddress] = set()
         self._contacted: set[IPAddress] = set()
@@ -156,6 +167,7 @@ class JoinState:
         effects: list[Effect] = []
         match event:
             case PodsListed():
+                self._others_may_be_off = event.may_be_off
                 self._listed(event.others, now)
             case MembersChanged():
                 self._forming = event.forming
@@ -207,10 +219,17 @@ class JoinState:
         if self._is_growing():
             return times
         if self._listed_since is not None:
-            times.append(self._listed_since + JOIN_WAIT_MAX_S)
+            times.append(self._listed_since + self._wait_limit_s())
         if self._answered_at is not None and self._next_batch_at is None:
             times.append(self._answered_at + SETTLE_S)
         return times
+
+    def _others_seem_off(self) -> bool:
+        has_heard_anyone = self._answered_at is not None or len(self._members) > 1
+        return self._others_may_be_off and not has_heard_anyone
+
+    def _wait_limit_s(self) -> float:
+        return OTHERS_OFF_WAIT_S if self._others_seem_off() else JOIN_WAIT_MAX_S
 
     def _begin_round(self, now: float) -> None:
         self._contacted = set()
@@ -336,7 +355,7 @@ class JoinState:
         if self._is_growing():
             all_joined = bool(self._others) and self._members.issuperset(self._others.values())
             return Released(ReleaseCause.JOINED, "all listed speakers are members") if all_joined else None
-        overdue = self._listed_since is not None and now >= self._listed_since + JOIN_WAIT_MAX_S
+        overdue = self._listed_since is not None and now >= self._listed_since + self._wait_limit_s()
         waited_for_more_answers = self._answered_at is not None and now >= self._answered_at + SETTLE_S
         answered_and_done = self._answered_at is not None and not self._in_flight
         joined_by_others = len(self._members) > 1 and not self._settles_at
@@ -345,6 +364,8 @@ class JoinState:
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
         if self._alone_since is not None and now >= self._alone_since + ALONE_S:
             return Released(ReleaseCause.ALONE, f"no other speaker Pod was listed for {ALONE_S:g} s")
+        if overdue and self._others_seem_off():
+            return Released(ReleaseCause.OTHERS_OFF, f"{len(self._others)} speaker Pods are listed, but their nodes seem off")
         if overdue:
             return Released(
                 ReleaseCause.NOBODY_ANSWERED,

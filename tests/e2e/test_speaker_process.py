@@ -25,6 +25,7 @@ import pytest
 from config.rules import ELECTION
 from lab.waiting import until
 from metallb_py.kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
+from speaker.health.kube_proxy import LATE_STARTUP_S
 from tests.e2e.processes import ip
 from tests.support.marks import LONG
 from tests.support.speaker_cluster import NAMESPACE, Cluster, a_cluster
@@ -285,6 +286,8 @@ async def test_speaker_waits_for_the_api_server_at_startup(stage: Stage) -> None
 
 async def test_unreachable_peers_delay_startup_by_15_seconds(stage: Stage) -> None:
     """They are more than the descriptors that it may have."""
+    host_uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+    await asyncio.sleep(LATE_STARTUP_S - host_uptime_s)  # Just after a boot, a speaker waits less.
     listed, descriptors = (1500, 1024) if LONG else (500, 400)
     for number in range(listed - len(ADDRESS)):
         await stage.cluster.speaker_pod(f"n{number}", str(IPv4Address("127.1.0.1") + number))

@@ -17,6 +17,7 @@ from speaker.gossip.joining import (
     LOST_FOR_S,
     LOST_JOIN_TIMEOUT_S,
     LOST_RETRY_S,
+    OTHERS_OFF_WAIT_S,
     REJOIN_S,
     RETRY_S,
     SETTLE_S,
@@ -121,6 +122,21 @@ def test_join_wait_ends_after_15_seconds() -> None:
     released = happened[20.0][0]
     assert isinstance(released, Released)
     assert "1 speaker Pods are listed, none answered" in released.detail
+
+
+def test_join_wait_is_short_if_the_other_nodes_may_be_off() -> None:
+    machine = JoinState(seeded())
+    machine.handle(PodsListed(listed("b c").others, may_be_off=True), 5.0)
+    happened = {at: causes(effects) for at, effects in until(machine, 60.0).items()}
+    assert happened == {5.0 + OTHERS_OFF_WAIT_S: [ReleaseCause.OTHERS_OFF]}
+
+
+def test_nodes_that_may_be_off_are_waited_for_once_one_has_joined() -> None:
+    machine = JoinState(seeded())
+    machine.handle(PodsListed(listed("b c").others, may_be_off=True), 0.0)
+    machine.handle(MembersChanged(nodes("a b"), forming=True), 0.5)
+    happened = {at: causes(effects) for at, effects in until(machine, 60.0).items()}
+    assert happened == {0.5 + ALONE_S: [ReleaseCause.JOINED]}
 
 
 def test_retries_continue_after_timeout() -> None:
