@@ -18,7 +18,8 @@ REPO_ROOT: Final = Path(__file__).resolve().parent.parent
 FILES: Final = Path(__file__).resolve().parent / "files"
 """The manifests that the lab applies: symlinks in a checkout, copies in an installed package."""
 STATE_ENV: Final = "METALLB_LAB"
-LAB_COMMAND: Final = f"{shlex.quote(os.path.relpath(sys.executable))} -m lab"
+IS_CHECKOUT: Final = (REPO_ROOT / "pyproject.toml").exists()
+LAB_COMMAND: Final = f"{shlex.quote(os.path.relpath(sys.executable))} -m lab" if IS_CHECKOUT else "metallb-py-lab"
 """How to invoke the lab from the current directory, for use in messages."""
 
 
@@ -131,5 +132,5 @@ class Paths:
 
 def paths(given: str | None) -> Paths:
     """Return the state directory: --state, else METALLB_LAB, else .lab in the checkout or the current directory."""
-    usual = REPO_ROOT if (REPO_ROOT / "pyproject.toml").exists() else Path.cwd()
+    usual = REPO_ROOT if IS_CHECKOUT else Path.cwd()
     return Paths(Path(given or os.environ.get(STATE_ENV) or usual / ".lab").resolve())

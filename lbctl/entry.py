@@ -75,6 +75,14 @@ def _has_known_flag(daemon: str, arguments: Sequence[str]) -> bool:
     return not known.isdisjoint(given)
 
 
+def _export_private_folder() -> None:
+    """In a wheel, let the next interpreter find our packages; see metallb_py/launch.py."""
+    root = os.path.dirname(os.path.dirname(__file__))  # noqa: PTH120 - pathlib takes longer than all the rest
+    if root.endswith(f"metallb_py{os.sep}private"):
+        inherited = os.environ.get("PYTHONPATH")
+        os.environ["PYTHONPATH"] = f"{root}{os.pathsep}{inherited}" if inherited else root
+
+
 def main() -> None:
     """Exec the program; exit with status 2 if there is none."""
     name = os.path.basename(sys.argv[0])  # noqa: PTH119 - pathlib takes longer than all the rest
@@ -87,6 +95,7 @@ def main() -> None:
     runs_daemon = words[1:3] == ["-P", "-m"] and DAEMONS.intersection(words[3:4])
     if runs_daemon:
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    _export_private_folder()
     os.execv(words[0], words)  # noqa: S606 - no shell is wanted
 
 
