@@ -874,7 +874,7 @@ _ALL: Final = (
         "LB170",
         "Webhook unreachable",
         "The API server cannot call the controller's webhooks. "
-        "It admits invalid resources, or with failurePolicy Fail rejects all.",
+        "It rejects edits. It admits new resources unchecked, or with failurePolicy Fail rejects them too.",
         "Check that the ValidatingWebhookConfiguration exists and has a caBundle. If so, the Pod network, a NetworkPolicy or a "
         "firewall may keep the API server from port 9443 of the controller's Pod.",
         Symptom.NONE,

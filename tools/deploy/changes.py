@@ -14,6 +14,7 @@ from tools.deploy import (
     ingress,
     installation,
     nodes,
+    pool,
     services,
     shell,
     trial,
@@ -145,7 +146,7 @@ def _set_up_pool(plan: Plan, options: Options, rollout: Rollout) -> None:
         shell.step("Setting up the pool")
         rollout.wait_for("the controller", "deployment", "-l", f"app.kubernetes.io/instance={plan.release.name}")
     for command in plan.pool_commands:
-        shell.run(command, "the pool was rejected", "Correct POOL.")
+        pool.apply(command)
     if options.pool:
         plan.record.pool = list(options.pool)
         plan.store.write(plan.record)

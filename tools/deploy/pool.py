@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
@@ -23,6 +24,7 @@ from tools.deploy.shell import DeployError
 from tools.deploy.subnets import Subnets
 
 NAME: Final = "default"
+WEBHOOK_TIMEOUT_S: Final = 60
 FILE: Final = shell.WORK / "pool.yaml"
 """The pool for `lbctl doctor --pre`."""
 SUBNETS_SHOWN: Final = 3
@@ -215,6 +217,19 @@ def prepare(
         advertisement = _resource("L2Advertisement", namespace, {"ipAddressPools": [NAME]})
         commands.append(cluster.kubectl("apply", "-f", values.write_json("advertisement", advertisement)))
     return commands
+
+
+def apply(command: shell.Command) -> None:
+    """Run a command of prepare(). An edit needs the webhook, which answers a moment after the controller is ready."""
+    deadline = time.monotonic() + WEBHOOK_TIMEOUT_S
+    while (result := shell.attempt(command)).returncode:
+        if "failed calling webhook" not in result.stderr:
+            raise DeployError(f"the pool was rejected: {shell.complaint(result)}", "Correct POOL.", command)
+        if time.monotonic() > deadline:
+            remedy = "See docs/troubleshooting/README.md#failed-calling-webhook."
+            raise DeployError(f"the controller could not check the pool: {shell.complaint(result)}", remedy, command)
+        time.sleep(1)
+    shell.detail(result.stdout.rstrip())
 
 
 def _needs_advertisement(advertisements: Sequence[Document], *, is_new: bool) -> bool:

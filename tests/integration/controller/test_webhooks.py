@@ -30,6 +30,7 @@ from controller.webhooks.pki import Renewal, renewal, renewed
 from lab.waiting import until
 from lbctl.gitops.repository import read
 from metallb_py.kube.errors import Forbidden, KubeError
+from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import IP_ADDRESS_POOLS, SECRETS
 from metallb_py.telemetry.http_listener import MAX_CONNECTIONS
 from metallb_py.telemetry.log import get_logger
@@ -360,6 +361,36 @@ async def test_missing_secret_is_created_without_waiting_for_webhooks(tmp_path: 
         await hooks.until_converted()
 
 
+async def test_an_edit_needs_the_controller_but_a_repeated_apply_does_not(tmp_path: Path) -> None:
+    typo = {"metadata": {"annotations": {"lb.metallb-py.io/election": "balance"}}}
+    valid_edits = [{"spec": {"interfaces": ["eth1"]}}, {"metadata": {"labels": {"site": "a"}}}]
+    no_edits = [
+        {"spec": {"interfaces": ["eth0"]}},
+        {"metadata": {"finalizers": ["example.org/a"]}},
+        {"metadata": {"finalizers": []}},
+    ]
+    advertisements = kind("L2Advertisement", "l2advertisements")
+    async with hooked(tmp_path, as_written=True) as hooks:
+
+        async def patch(change: dict) -> RawObject:
+            return await hooks.client.patch(advertisements, "lan", change, namespace=NAMESPACE)
+
+        await hooks.until_trusted()
+        await hooks.create(advertisements, "lan", interfaces=["eth0"])
+        for edit in (typo, *valid_edits):
+            with pytest.raises(KubeError, match="failed calling webhook"):
+                await patch(edit)
+        for change in no_edits:
+            await patch(change)
+
+        async with hooks.cluster.controlled(*hooks.flags()):
+            for edit in valid_edits:
+                await until(lambda edit=edit: patch(edit), "the webhook to admit the edit", retry=KubeError)
+            with pytest.raises(Forbidden, match="balance"):
+                await patch(typo)
+        await patch(valid_edits[1])
+
+
 async def test_user_provided_certificate_is_served_and_reloaded(tmp_path: Path) -> None:
     folder = tmp_path / "certificates"
     folder.mkdir()
@@ -430,6 +461,6 @@ async def test_malformed_review_gets_an_http_error(cluster: Cluster, method: str
 def test_the_manifest_registers_exactly_the_paths_that_are_served() -> None:
 
     *_, configuration = yaml.safe_load_all(MANIFEST.read_text())
-    paths = [hook["clientConfig"]["service"]["path"] for hook in configuration["webhooks"]]
-    assert sorted(paths) == sorted(PATHS)
+    paths = {hook["clientConfig"]["service"]["path"] for hook in configuration["webhooks"]}
+    assert paths == PATHS.keys()
     assert configuration["metadata"]["name"] == VALIDATORS_NAME

@@ -334,6 +334,12 @@ def test_argo_cd_and_flux_prune_nothing_that_holds_pools(tmp_path: Path) -> None
         assert annotations["kustomize.toolkit.fluxcd.io/prune"] == "disabled"
 
 
+def test_without_a_controller_edits_stay_possible() -> None:
+    found = objects(template("{controller: {enabled: false}, speaker: {secretName: own}}"))
+    hooks = found["ValidatingWebhookConfiguration", "", "metallb-webhook-configuration"]["webhooks"]
+    assert {hook["failurePolicy"] for hook in hooks} == {"Ignore"}
+
+
 def test_the_delete_webhook_never_blocks_namespace_deletion() -> None:
     found = objects(template("crds: {validationFailurePolicy: Fail}"))
     hooks = found["ValidatingWebhookConfiguration", "", "metallb-webhook-configuration"]["webhooks"]

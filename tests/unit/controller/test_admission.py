@@ -131,9 +131,12 @@ class TestAdvertisements:
         assert "invalid aggregation length 26: prefix 28 in this pool is more specific" in verdict.message
         assert admit(ad, a_pool_document("p", ["10.0.0.0/24"])).allowed
 
-    def test_shrinking_the_pool_below_an_aggregate_is_allowed(self) -> None:
+    def test_a_pool_smaller_than_its_aggregate_is_refused(self) -> None:
+        """A restarted speaker would ignore the whole advertisement."""
         ad, pool = a_document("BGPAdvertisement", "ad", aggregationLength=26), a_pool_document("p", ["10.0.0.0/24"])
-        assert admit(a_pool_document("p", ["10.0.0.0/28"]), pool, ad, old=pool).allowed
+        assert "invalid aggregation length 26" in admit(a_pool_document("p", ["10.0.0.0/28"]), pool, ad, old=pool).message
+        assert "invalid aggregation length 26" in admit(a_pool_document("q", ["10.0.1.0/28"]), pool, ad).message
+        assert admit(a_pool_document("q", ["10.0.1.0/26"]), pool, ad).allowed
 
     @pytest.mark.parity("Webhooks > unresolved > a community without a colon passes")
     def test_community_names_are_not_resolved(self) -> None:

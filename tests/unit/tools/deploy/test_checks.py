@@ -177,6 +177,14 @@ def test_an_existing_pool_keeps_its_other_fields_and_its_advertisements(tmp_path
     assert any("/pool-" in str(command[3]) for command in commands) == (not pools)
 
 
+def test_a_change_of_the_pool_waits_for_the_webhook_but_not_after_its_refusal(tmp_path):
+    def kubectl_that_fails_once(message):
+        return ["sh", "-c", 'test -e "$0" || { touch "$0"; echo "$1" >&2; exit 1; }', str(tmp_path / message), message]
+
+    pool.apply(kubectl_that_fails_once("failed calling webhook"))
+    assert "Correct POOL" in refusal(pool.apply, kubectl_that_fails_once("denied the request"))
+
+
 def test_the_bundle_does_not_take_the_service_of_an_installation_with_another_class():
     theirs = {"kind": "Service", "metadata": {"name": ingress.NAME, "labels": {"app.kubernetes.io/instance": "upstream"}}}
     assert "Omit INGRESS" in refusal(ingress.require_no_other, [theirs])
