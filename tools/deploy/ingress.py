@@ -4,7 +4,7 @@ The *bundle* is the Kustomize folder BUNDLE. Each of its objects is compared in 
 `kubectl apply` last got it (an annotation records that), and as it is live in the cluster.
 
     the live object differs from what was last applied   the user has patched it            CUSTOMIZED
-    what was last applied is an older bundle             we have installed it               OUTDATED
+    what was last applied is another bundle of ours      we have installed it               OUTDATED
     what was last applied is no bundle of ours           the user has applied an overlay    CUSTOMIZED
 """
 
@@ -31,8 +31,8 @@ IMAGE: Final = "nginx-ingress-controller"
 PULL_REMEDY: Final = f"The nodes must reach the registry that {BUNDLE}/20-controller.yaml names. Or name a mirror there."
 CLASS_LABELS: Final = {"app.kubernetes.io/name": "ingress-nginx"}
 """The labels of the bundle's IngressClass. Other installations of ingress-nginx have more labels."""
-RELEASED: Final = frozenset({"a757d481c09c3979"})
-"""The digest of each bundle since 0.10.0. A test checks that the current bundle's digest is listed."""
+KNOWN_DIGESTS: Final = frozenset({"a757d481c09c3979"})
+"""The bundles that a cluster may have, for a clone without a record. A test checks that the current one is listed."""
 MERGED_LISTS: Final = frozenset({"containers", "env", "ports"})
 """The lists that `kubectl apply` merges by name, keeping what others have added. It replaces the bundle's other lists."""
 SETTINGS_KINDS: Final = frozenset({"Namespace", "Service", "ConfigMap"})
@@ -121,11 +121,11 @@ def is_installed(live: Iterable[Document]) -> bool:
 
 
 def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: str) -> Comparison:
-    """Compare the bundle with the `live` objects, and tell an older bundle from a customized installation."""
+    """Compare the bundle with the `live` objects, and tell an outdated bundle from a customized installation."""
     live_by_name = {name_of(document): document for document in live}
     applied_by_name = {name: last_applied(document) for name, document in live_by_name.items()}
     missing = []
-    applied_otherwise = []  # From an older bundle, or from the user's overlay.
+    applied_otherwise = []  # From an outdated bundle, or from the user's overlay.
     patched = []  # Edited in the cluster since it was applied.
     for wanted in bundle:
         name = name_of(wanted)
@@ -140,7 +140,7 @@ def compare(bundle: Sequence[Document], live: Sequence[Document], last_digest: s
             patched.append(wanted)
         elif applied_by_name[name] != wanted:
             applied_otherwise.append(wanted)
-    applied_a_known_bundle = digest(applied_by_name.values()) in {*RELEASED, last_digest}
+    applied_a_known_bundle = digest(applied_by_name.values()) in {*KNOWN_DIGESTS, last_digest}
     has_overlay = bool(applied_otherwise) and not applied_a_known_bundle
     has_only_settings = all(document["kind"] in SETTINGS_KINDS for document in live)
     if has_only_settings:

@@ -112,7 +112,7 @@ def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entr
 
 
 def _is_as_deploy_created_it(pool: Document) -> bool:
-    """Return whether the addresses are the first POOL's. 0.11.0 named no field manager, so its pool counts until it changes."""
+    """Return whether the addresses are the first POOL's. A stored pool may lack our field manager, and counts until edited."""
     applied = last_applied(pool)
     if applied.get("spec") != {"addresses": _entries(ranges_of(pool))}:
         return False

@@ -1,6 +1,6 @@
 {{/*
-One line for each value with which a container would not start, but which a released chart accepted. An upgrade only warns of
-them (NOTES.txt). A new installation and a migration from MetalLB stop (validate-containers.yaml).
+One line for each value with which a container would not start. A release may have stored one, and must stay upgradable, so an
+upgrade only warns of them (NOTES.txt). A new installation and a migration from MetalLB stop (validate-containers.yaml).
 */}}
 {{- define "metallb-py.startProblems" -}}
 {{- $speaker := .Values.speaker }}

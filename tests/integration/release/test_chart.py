@@ -241,7 +241,7 @@ def test_null_removes_the_controllers_fixed_user() -> None:
         ("auto", "{tag: 'v0.15.2@sha256:00'}", ""),
         ("metallb", "{repository: mirror.example.org/lb, tag: stable}", ""),
         ("auto", "{repository: example.org/lb, tag: stable}", "example.org/lb:stable"),
-        ("auto", "{repository: example.org/speaker, tag: v0.2.0}", "example.org/speaker:v0.2.0"),
+        ("auto", "{repository: example.org/speaker, tag: v0.14.0}", "example.org/speaker:v0.14.0"),
         ("metallb", "{repository: example.org/metallb-py, tag: v0.15.2}", f"example.org/metallb-py:v{product().version}"),
     ],
 )
@@ -250,8 +250,8 @@ def test_an_image_is_used_unless_it_was_meant_for_metallb(naming: str, image: st
     assert images(text) == {used or product().image}
 
 
-@pytest.mark.parametrize("tag", ["v0.9.0", f"v{product().version}-2"])
-def test_tag_of_an_earlier_release_or_another_build_is_used(tag: str) -> None:
+@pytest.mark.parametrize("tag", ["v0.14.0", f"v{product().version}-2"])
+def test_a_stored_tag_of_ours_or_of_another_build_is_used(tag: str) -> None:
     text = template(f"image: {{repository: example.org/metallb-py, tag: {tag}}}")
     assert images(text) == {f"example.org/metallb-py:{tag}"}
 

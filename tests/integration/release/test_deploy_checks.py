@@ -349,7 +349,7 @@ def test_only_an_untouched_or_restored_ingress_bundle_is_upgraded(clone: Clone, 
     file = tmp_path / ingress.BUNDLE / "20-controller.yaml"
     file.write_text(file.read_text().replace("grace-period=5", "grace-period=6"))
     newer = ingress.inspect(cluster, "")
-    assert newer.state is ingress.State.OUTDATED, "add the bundle's digest to ingress.RELEASED"
+    assert newer.state is ingress.State.OUTDATED, "add the bundle's digest to ingress.KNOWN_DIGESTS"
     ingress.apply(cluster, newer.to_apply)
     assert ingress.inspect(cluster, "").state is ingress.State.CURRENT
 

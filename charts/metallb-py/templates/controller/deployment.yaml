@@ -2,7 +2,7 @@
 {{- $values := .Values.controller }}
 {{- $component := list . "controller" }}
 {{- $replicated := gt (int $values.replicas) 1 }}
-{{- /* An emptyDir stops `kubectl drain`. Only values that rely on the volume `run`, or move the status socket, get it. */}}
+{{- /* An emptyDir stops `kubectl drain`. It exists only for stored values that use the volume `run`, or move the status socket. */}}
 {{- $extras := pick $values "extraArgs" "extraEnv" "extraContainers" | toJson }}
 {{- $needsRunVolume := regexMatch `/run/metallb|"name":"run"|status-socket|METALLB_STATUS_SOCKET` $extras }}
 {{- $hasVolumes := or $needsRunVolume .Values.tls.webhookSecret .Values.tls.controllerMetricsTLSSecret }}
