@@ -564,12 +564,16 @@ def change_prefix(lab: Handle, pool: str, addresses: Sequence[str]) -> None:
 def deselect(lab: Handle, node: str, advertisement: str = "default", kind: str = "L2Advertisement") -> Iterator[None]:
     """The nodeSelectors of an advertisement, which has none of its own, leave a node out."""
 
-    def write_selectors() -> None:
+    def try_selectors() -> bool:
         with _editing:
             changes = (what for what in overlap.in_effect(lab) if isinstance(what, tuple))
             left_out = sorted(name for owner, name in changes if owner == (kind, advertisement))
             selectors = [{"matchExpressions": [{"key": HOSTNAME, "operator": "NotIn", "values": left_out}]}]
             lab.user.patch(kind, advertisement, {"spec": {"nodeSelectors": selectors if left_out else None}}, namespace=SYSTEM)
+        return True
+
+    def write_selectors() -> None:
+        wait_for(try_selectors, "the webhook, which another event may have stopped", retry=CommandError)
 
     with ExitStack() as deselected, overlap.shared(lab, ((kind, advertisement), node), nullcontext):
         write_selectors()
