@@ -37,7 +37,7 @@ ALONE_S = 3.0
 before the membership counts as settled."""
 JOIN_WAIT_MAX_S = 15.0
 """The longest that unresponsive Pods can hold back announcements."""
-OTHERS_OFF_WAIT_S = 0.8
+OTHERS_OFF_WAIT_S = 0.5
 """That limit if the other nodes may be off. A running speaker answers within milliseconds."""
 SETTLE_S = 0.05
 """How long to wait for concurrent attempts after the first answer, which may come from a new speaker."""

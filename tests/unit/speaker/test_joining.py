@@ -134,9 +134,9 @@ def test_join_wait_is_short_if_the_other_nodes_may_be_off() -> None:
 def test_nodes_that_may_be_off_are_waited_for_once_one_has_joined() -> None:
     machine = JoinState(seeded())
     machine.handle(PodsListed(listed("b c").others, may_be_off=True), 0.0)
-    machine.handle(MembersChanged(nodes("a b"), forming=True), 0.5)
+    machine.handle(MembersChanged(nodes("a b"), forming=True), 0.25)
     happened = {at: causes(effects) for at, effects in until(machine, 60.0).items()}
-    assert happened == {0.5 + ALONE_S: [ReleaseCause.JOINED]}
+    assert happened == {0.25 + ALONE_S: [ReleaseCause.JOINED]}
 
 
 def test_retries_continue_after_timeout() -> None:
