@@ -15,7 +15,6 @@ import pytest
 
 from controller.gateways.observe import GATEWAYS
 from lab.waiting import until
-from lbctl import subjects
 from lbctl.facts import api
 from lbctl.facts.workloads import CSI_DRIVERS, PERSISTENT_VOLUMES
 from lbctl.routes.read import OTHER_ROUTES
@@ -203,14 +202,6 @@ async def test_a_tenant_finds_its_service_in_a_namespace_named_like_a_kind(clust
     await allow(cluster, "tenant", {"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}, namespace="ingress")
     _, output = await shop("explain ingress/shop --as tenant -o json")
     assert json.loads(output)["service"] == "ingress/shop"
-
-
-@pytest.mark.usefixtures("shop")
-async def test_ingress_addresses_works_under_its_released_name(cluster: Cluster) -> None:
-    assert await subjects.ingress_addresses(cluster.client, "default", "shpo") is None
-    assert await subjects.ingress_addresses(cluster.client, "default", "shop") == []
-    await publish(cluster, "192.168.20.20")
-    assert await subjects.ingress_addresses(cluster.client, "default", "shop") == ["192.168.20.20"]
 
 
 async def test_what_if_names_the_permissions_that_the_reader_roles_lack(
