@@ -62,7 +62,7 @@ def unconnected(url: Url, survey: Survey, path: RequestPath, network: Verdict) -
 
 
 def judge(
-    url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, made_up: bool, network: Verdict | None
+    url: Url, exchange: Exchange, survey: Survey, path: RequestPath, *, made_up: bool, network: Verdict | None = None
 ) -> Verdict:
     """Return the verdict of a request that got a connection.
 
