@@ -8,7 +8,7 @@ from metallb_py.status.controller import ControllerStatus
 from metallb_py.status.speaker import SpeakerStatus
 
 PUBLISHED = Path(__file__).with_name("status_keys.txt")
-"""A line for each JSON object: its path, and its keys. Add new keys to it, and remove none."""
+"""A line for each JSON object: its path, and its keys. Add new keys to it. Remove none that the previous lbctl needs."""
 
 
 def keys_of(kind: inspect.Type, path: str):
