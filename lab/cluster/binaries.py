@@ -23,6 +23,7 @@ from lab.paths import PrerequisiteError
 
 KUBERNETES: Final = "1.34.3"
 OLDEST_KUBERNETES: Final = "1.29.4"
+OLDEST_HELM: Final = "3.14.4"
 OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1", "coredns": "1.8.4", "go": "1.26.3"}
 PACKAGES: Final = {
     "etcd": ("etcd",),
@@ -87,6 +88,14 @@ def traefik() -> Path:
 def coredns() -> Path:
     """Return the program of the cluster DNS; raises like install()."""
     return install(programs=("coredns",)) / "coredns"
+
+
+def oldest_helm() -> Path:
+    """Return the oldest Helm that the manual allows; raises like install()."""
+    try:
+        return CONDA_FORGE.programs("kubernetes-helm", OLDEST_HELM, ["helm"]) / "helm"
+    except (DownloadError, OSError) as error:
+        raise PrerequisiteError(f"cannot download Helm {OLDEST_HELM}: {error}") from error
 
 
 def go() -> Path:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 
-from lab.cluster.binaries import CONDA_FORGE, KUBERNETES, OLDEST_KUBERNETES, OTHER_VERSIONS, PACKAGES, PINS
+from lab.cluster.binaries import CONDA_FORGE, KUBERNETES, OLDEST_HELM, OLDEST_KUBERNETES, OTHER_VERSIONS, PACKAGES, PINS
 from lab.cluster.conda import PLATFORMS, DownloadError
 
 WANTED = [
@@ -16,6 +16,7 @@ WANTED = [
     for package in PACKAGES | OTHER_VERSIONS
     for version in ((OTHER_VERSIONS[package],) if package in OTHER_VERSIONS else (KUBERNETES, OLDEST_KUBERNETES))
 ]
+WANTED.append(("kubernetes-helm", OLDEST_HELM))
 
 
 def main() -> int:

@@ -39,6 +39,8 @@ def needed_by(items: Sequence[pytest.Item]) -> Iterator[Callable[[], object]]:
         yield binaries.install
     if any(test.path.name == "test_traefik_routing.py" for test in tests):
         yield binaries.traefik
+    if any(test.path.name == "test_switch.py" for test in system_tests):
+        yield binaries.oldest_helm
     if lacking("root"):
         return
     if any(test.nodeid.startswith(("tests/e2e/", "tests/interop/")) for test in tests):
