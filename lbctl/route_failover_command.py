@@ -1,4 +1,4 @@
-"""Builds the command that turns route failover on, for the diagnoses and the migration plan. Pure."""
+"""Builds the command that turns route failover on. Pure."""
 
 from __future__ import annotations
 

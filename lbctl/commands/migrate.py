@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict
@@ -16,15 +17,16 @@ from lbctl.documents.trees import reference
 from lbctl.facts import interruptible
 from lbctl.facts.api import cluster_name
 from lbctl.gitops.repository import read
-from lbctl.migrate import applied, frr, helm, manager, repository, target
+from lbctl.migrate import applied, helm, manager, repository, target
 from lbctl.migrate.block import Block, image_command
 from lbctl.migrate.cluster import objects, replaced_objects
 from lbctl.migrate.convert import FORMATS
 from lbctl.migrate.helm import Upgrade, node_by_node, upgrade
 from lbctl.migrate.installed import BGP_MODES, Version, components, format_version, parse_version
 from lbctl.migrate.plan import REGISTRY_STEP, Plan, Stated, plan
+from lbctl.migrate.progress import STEP as UNFINISHED
+from lbctl.migrate.progress import Progress, Stage
 from lbctl.migrate.steps import GUIDE, Section
-from lbctl.migrate.unfinished import Unfinished
 from lbctl.migrate.writing import as_yaml
 from lbctl.options import (
     DEFAULT_NAMESPACE,
@@ -48,7 +50,9 @@ HOW_TO_ACCEPT = "If you have dealt with an entry marked [NAME] in a way that lbc
 WHAT_IF = "To see which outages the switch would shorten, run `lbctl what-if`."
 WITHOUT_HELM = f"No Helm release was found. For a switch with manifests, see {GUIDE}#manifests."
 WITHHELD = "The commands appear when no entry is left under Prerequisites and Not checked."
-MIGRATED = f"Nothing to migrate: metallb-py is installed. For the last step and the rollback, see {GUIDE}."
+MIGRATED = "Nothing to migrate: metallb-py is installed."
+WITHHOLDING = frozenset({manager.STEP, REGISTRY_STEP, "extra-resources", "tolerations"})
+"""With these prerequisites, an upgrade would be undone, lack its image, delete pools or leave a daemon without a node."""
 INCOMPLETE = "Incomplete: no prerequisites found, but not everything could be checked."
 
 
@@ -78,7 +82,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     planning.add_argument("files", nargs="*", metavar="FILE", help=f"{files} (default: read the cluster)")
     planning.add_argument("-n", "--namespace", help=f"namespace of MetalLB (default: detected, else {DEFAULT_NAMESPACE})")
     planning.add_argument(
-        "--image-repository", default="", metavar="NAME", help="your metallb-py image, for the upgrade command"
+        "--image-repository", type=_repository, default="", metavar="NAME", help="your metallb-py image, without a tag"
     )
     planning.add_argument("--strict-network", action="store_true", help="print the commands for a strict network")
     planning.add_argument(
@@ -110,6 +114,12 @@ def _version(text: str) -> Version:
     if version is None:
         raise argparse.ArgumentTypeError("use a release of MetalLB, such as 0.14.9")
     return version
+
+
+def _repository(text: str) -> str:
+    if not re.fullmatch(r"(?:[\w.:\[\]-]+/)?[\w./-]*", text):
+        raise argparse.ArgumentTypeError("use a name without a tag or digest, such as registry.example.org/metallb-py")
+    return text
 
 
 def run(options: argparse.Namespace) -> int:
@@ -144,10 +154,11 @@ def _plan(options: argparse.Namespace) -> int:
     upgrades = list(_upgrades(migration, namespace, options, connection))
     status = _exit_status(migration, unread)
     block = None
-    if migration.unfinished:
-        block = _next_steps(migration.unfinished, migration, documents, connection)
+    begun = migration.progress
+    if begun and not (begun.stage is Stage.ROLLING_BACK and UNFINISHED in stated.accepted):
+        block = _next_steps(begun, migration, documents, connection)
     elif status == EXIT_OK:
-        block = _switch_with_manifests(migration, options, connection)
+        block = _switch_with_manifests(migration, documents, options, connection)
     if options.output in {"json", "yaml"}:
         print(format_data(_data(migration, upgrades, block, unread, status), options.output))
     else:
@@ -183,25 +194,29 @@ def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace, conn
         yield node_by_node(plain, speakers, connection) if speakers else plain
 
 
-def _switch_with_manifests(migration: Plan, options: argparse.Namespace, connection: Mapping[str, str]) -> Block | None:
-    """Return None with the sessions of frr-k8s, which must move node by node."""
-    if migration.applied is None or migration.with_frr_k8s:
+def _switch_with_manifests(
+    migration: Plan, documents: Sequence[Document], options: argparse.Namespace, connection: Mapping[str, str]
+) -> Block | None:
+    """Return None while a rollout would replace the speakers of frr-k8s, whose sessions must move node by node."""
+    speakers = migration.applied
+    if speakers is None or (migration.with_frr_k8s and not applied.is_paused(speakers)):
         return None
     install = target.choose({}, migration.platform, strict=options.strict_network)
-    delivery = [] if options.image_repository else image_command(migration.nodes, connection)
-    return applied.switch(migration.applied, install, options.image_repository, delivery, connection)
+    controllers = [part for part in components([document.value for document in documents]) if part.name == "controller"]
+    tolerations = [entry for controller in controllers for entry in controller.tolerations]
+    commands = applied.switch(speakers, tolerations, install, options.image_repository, connection)
+    if not options.image_repository and (delivery := image_command(migration.nodes, connection)):
+        commands.insert(0, shell_text("{}", delivery))
+    notes = [*install.notes(), f"Keep {applied.saved_file(speakers)} for the rollback. See also {GUIDE}#manifests."]
+    return Block("Switch from manifests:", notes, commands, applied.rollback(speakers, migration.platform, connection))
 
 
-def _next_steps(begun: Unfinished, migration: Plan, documents: Sequence[Document], connection: Mapping[str, str]) -> Block:
-    """Offer no rollback without a revision or a saved file, or where one command would take BGP down."""
-    rollback: list[str] = []
-    revision = helm.last_of_metallb(documents)
-    if revision:
-        rollback = [shell_text("{}", helm.rollback_to(revision, connection))]
-    elif Path(applied.saved_file(begun.daemon_set)).exists():
+def _next_steps(begun: Progress, migration: Plan, documents: Sequence[Document], connection: Mapping[str, str]) -> Block:
+    rollback: Sequence[str] = ()
+    if revision := helm.last_of_metallb(documents):
+        rollback = helm.way_back(revision, [document.value for document in documents], connection)
+    elif applied.is_from_manifests(begun.daemon_set):
         rollback = applied.rollback(begun.daemon_set, migration.platform, connection)
-    if frr.has_frr_k8s_sessions([document.value for document in documents], begun.speakers):
-        rollback = []
     return begun.block(image_command(migration.nodes, connection), rollback, connection)
 
 
@@ -230,14 +245,17 @@ def _print(migration: Plan, status: int, *, is_migrated: bool) -> None:
 
 
 def _print_commands(migration: Plan, upgrades: Sequence[Upgrade], block: Block | None) -> None:
-    """Print no commands that another manager would undo, or for which the nodes would lack the image."""
     open_steps = {step.name for step in migration.steps if step.acceptable}
-    waits_for_manifests = migration.applied and not block and not migration.with_frr_k8s
-    if waits_for_manifests or (upgrades and open_steps & {manager.STEP, REGISTRY_STEP}):
+    waits_for_manifests = migration.applied and not migration.with_frr_k8s
+    if block:
+        blocks = [block]
+    elif waits_for_manifests or (upgrades and open_steps & WITHHOLDING):
         print(WITHHELD)
         return
-    for commands in [block] if block else upgrades:
-        print(*(qualified(sanitize(line, LINE_MAX)) for line in commands.lines()), sep="\n  ")
+    else:
+        blocks = [release.block() for release in upgrades]
+    for commands in blocks:
+        print(*(qualified(sanitize(line, LINE_MAX)) for line in commands.lines()), sep="\n")
 
 
 def _data(migration: Plan, upgrades: Sequence[Upgrade], block: Block | None, unread: Sequence[str], status: int) -> object:

@@ -7,12 +7,12 @@ earlier revision of those. So `lbctl migrate save` first writes them to a file, 
 from __future__ import annotations
 
 import copy
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from lbctl.documents.trees import at, metadata_map, objects_at
-from lbctl.migrate.block import Block
-from lbctl.migrate.steps import GUIDE
+from config.model import ObjectRef
+from lbctl.documents.trees import at, metadata_map, objects_at, reference
 from lbctl.migrate.target import Target
 from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.advice import words_for
@@ -23,21 +23,33 @@ Object = Mapping[str, Any]
 LOCAL_IMAGE: Final = "localhost/metallb-py"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _SET_BY_KUBERNETES: Final = (LAST_APPLIED, "deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation")
-_OUR_CLUSTER_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateways", "status-reader", "reader")
-_OUR_LOCAL_OBJECTS: Final = ("rolebinding/speaker", "role/speaker", "role/reader", "serviceaccount/status-reader")
+METALLBS_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "pod-lister")
+OUR_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "speaker")
+"""The rollback deletes it last, so it shows that the rollback is not finished."""
+_METALLBS_LEFTOVERS: Final = ("configmap/frr-startup", "rolebinding/pod-lister", "role/pod-lister")
+_OUR_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateways", "status-reader", "reader", "network-asker")
+_OUR_LOCAL_OBJECTS: Final = ("sa/status-reader", "sa/network-asker", "role/reader", "role/asker", "rolebinding/speaker")
+
+
+def is_from_manifests(speakers: Object) -> bool:
+    """Return whether a DaemonSet has the name of the one in manifests/, and comes from no chart."""
+    is_from_chart = metadata_map(speakers, "labels").get("app.kubernetes.io/managed-by") == "Helm"
+    return reference(speakers) == ObjectRef("DaemonSet", DEFAULT_NAMESPACE, "speaker") and not is_from_chart
+
+
+def is_paused(speakers: Object) -> bool:
+    """Return whether a DaemonSet leaves it to the user to replace its Pods."""
+    return at(speakers, "spec.updateStrategy.type", "") == "OnDelete"
 
 
 def switch(
-    speakers: Object, install: Target, repository: str, image_command: Sequence[str], connection: Mapping[str, str]
-) -> Block:
-    """Return the commands that replace this DaemonSet's installation. `repository` is set if a registry has the image."""
+    speakers: Object, tolerations: Sequence[Object], install: Target, repository: str, connection: Mapping[str, str]
+) -> list[str]:
+    """Return the commands that replace this DaemonSet's installation, and keep the controller's `tolerations`."""
     kubectl = _kubectl(connection)
     file = saved_file(speakers)
     folder = _kustomization(install)
-    commands: list[str] = []
-    if image_command:
-        commands.append(shell_text("{}", list(image_command)))
-    commands.append(shell_text("lbctl migrate save {}", [file, *words_for("lbctl", connection)]))
+    commands: list[str] = [shell_text("lbctl migrate save {}", [file, *words_for("lbctl", connection)])]
     if LAST_APPLIED not in metadata_map(speakers, "annotations"):  # Without it, kubectl would remove none of MetalLB's fields.
         commands.append(shell_text("{} apply set-last-applied --create-annotation -f {}", kubectl, file))
     if repository:
@@ -45,34 +57,41 @@ def switch(
         commands.append(shell_text("kubectl kustomize {} | sed {} | {} apply -f -", folder, rename, kubectl))
     else:
         commands.append(shell_text("{} apply -k {}", kubectl, folder))
-    notes = list(install.notes())
-    if not install.is_strict:
-        notes.append("For that form, run this plan with --strict-network.")
-    notes += [
-        f"If you have patches in a kustomization of your own, base it on {folder}, and apply it in the last line.",
-        "The webhooks get the failurePolicy Ignore, so they admit resources while the controller is down.",
-        f"Afterwards, lbctl status --wait follows the rollout. Keep {file} for the rollback.",
-        f"The last step is in {GUIDE}#finish-with-manifests.",
+    if tolerations:
+        path = "/spec/template/spec/tolerations/-"
+        patch = json.dumps([{"op": "add", "path": path, "value": toleration} for toleration in tolerations])
+        commands.append(shell_text("{} patch deployment/controller -n {} --type=json -p {}", kubectl, DEFAULT_NAMESPACE, patch))
+    return commands
+
+
+def finish(connection: Mapping[str, str]) -> list[str]:
+    """Return the last step. Its first line fails after a rollback, when MetalLB's speakers need their Role again."""
+    kubectl = _kubectl(connection)
+    return [
+        shell_text("{} get daemonset/speaker -n {} -o yaml | grep -q METALLB_BGP_STARTER", kubectl, DEFAULT_NAMESPACE),
+        shell_text("{} rollout status daemonset/speaker -n {}", kubectl, DEFAULT_NAMESPACE),
+        shell_text("{} delete --ignore-not-found -n {} {}", kubectl, DEFAULT_NAMESPACE, _METALLBS_LEFTOVERS),
+        shell_text("{} apply -f manifests/components/asking/asker.yaml", kubectl),
     ]
-    heading = "Switch from manifests, to run in the clone:"
-    return Block(heading, notes, commands, rollback(speakers, install.platform, connection))
 
 
 def rollback(speakers: Object, platform: Platform, connection: Mapping[str, str]) -> list[str]:
     """Return the commands that restore the saved objects. Our speakers need their Role until the rollout has ended."""
     kubectl = _kubectl(connection)
     delete = shell_text("{} delete --ignore-not-found", kubectl)
-    cluster_roles = [f"{DEFAULT_NAMESPACE}:{name}" for name in _OUR_CLUSTER_ROLES]
+    cluster_roles = [f"{DEFAULT_NAMESPACE}:{name}" for name in _OUR_ROLES]
     commands: list[str] = [
         shell_text("{} apply -f {}", kubectl, saved_file(speakers)),
         shell_text("{} clusterrolebinding,clusterrole {}", delete, cluster_roles),
-        shell_text("{} rollout status daemonset/speaker -n {}", kubectl, DEFAULT_NAMESPACE),
-        shell_text("{} -n {} {}", delete, DEFAULT_NAMESPACE, _OUR_LOCAL_OBJECTS),
     ]
     if platform.has_admission_policies:
         commands.append(
             shell_text("{} validatingadmissionpolicybinding,validatingadmissionpolicy metallb-fast-failover", delete)
         )
+    if is_paused(speakers):
+        return [*commands, "# Then delete the speaker Pods, one node at a time."]
+    commands.append(shell_text("{} rollout status daemonset/speaker -n {}", kubectl, DEFAULT_NAMESPACE))
+    commands.append(shell_text("{} -n {} {} role/{}", delete, DEFAULT_NAMESPACE, _OUR_LOCAL_OBJECTS, OUR_ROLE.name))
     return commands
 
 

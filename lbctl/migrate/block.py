@@ -1,10 +1,13 @@
-"""The shell lines that a plan prints. They can be pasted whole: a command runs only if those before it have succeeded."""
+"""The shell lines that a plan prints. Each run of indented lines can be pasted, and stops at its first failure.
+
+All other text is outside these runs, because zsh knows no comments at its prompt.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import pairwise
 from typing import Any, Final
 
 from lbctl.documents.trees import at, reference
@@ -16,7 +19,7 @@ NODES_MAX: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Commands that are not about a Helm release's values, and those that undo them."""
+    """Commands, and those that undo them. Between them, an entry that starts with # tells the user what to do."""
 
     heading: str
     notes: Sequence[str]
@@ -24,21 +27,19 @@ class Block:
     rollback: Sequence[str]
 
     def lines(self) -> Iterator[str]:
-        """Yield the heading, and lines to paste into a shell."""
-        yield self.heading
-        yield from (f"# {note}" for note in self.notes)
-        yield from chained(self.commands)
-        if self.rollback:
-            yield f"# Rollback: {' && '.join(self.rollback)}"
+        """Yield the text. The rollback comes first, so that nobody pastes it by selecting too much."""
+        yield from ("", self.heading, *self.notes)
+        for title, lines in (("To roll back:", self.rollback), ("To go on, in the clone:", self.commands)):
+            if lines:
+                yield from ("", title, *_chained(lines))
 
 
-def chained(lines: Sequence[str]) -> Iterator[str]:
-    """Yield the commands before the first comment, with && between them. Later ones need the user, so they become comments."""
-    commands = list(takewhile(lambda line: not line.startswith("#"), lines))
-    yield from (f"{command} &&" for command in commands[:-1])
-    yield from commands[-1:]
-    for line in lines[len(commands) :]:
-        yield line if line.startswith("#") else f"#   {line}"
+def _chained(lines: Sequence[str]) -> Iterator[str]:
+    for line, following in pairwise([*lines, "#"]):
+        if line.startswith("#"):
+            yield line.removeprefix("# ")
+        else:
+            yield f"  {line}" if following.startswith("#") else f"  {line} &&"
 
 
 def image_command(nodes: Sequence[Mapping[str, Any]], connection: Mapping[str, str]) -> list[str]:

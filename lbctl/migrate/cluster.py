@@ -125,7 +125,7 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
         collected += await reader.list(SECRETS, namespace, optional=True, field_selector=f"metadata.name={WEBHOOK_SECRET}")
         collected += nodes
         collected += await _pods(client, namespace) or await reader.list(PODS, namespace, optional=True)
-        collected += await reader.list(_ROLE_KIND, namespace, optional=True, field_selector="metadata.name=pod-lister")
+        collected += await reader.list(_ROLE_KIND, namespace, optional=True)
         collected += await reader.list(NAMESPACES, None)
         collected += await reader.list(EVENTS, None, field_selector="reason=announceFailed")
         collected += await reader.list(ADDRESS_POOLS, namespace, optional=True)

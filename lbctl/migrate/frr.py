@@ -87,7 +87,7 @@ def bfd_ports(documents: Sequence[Document], speakers: Component, *, by_helm: bo
             yield step(Section.DURING, ref, "spec.bfdProfile", text, "delete frr-k8s right after the last node")
 
 
-def leftovers(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+def leftovers(speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield the objects that stay behind without a purpose."""
     if speakers.bgp_mode == FRR_K8S and not _is_external(speakers, by_helm=by_helm):
         text = "frr-k8s's CRDs stay, with all FRRConfigurations and FRRNodeStates"
@@ -95,9 +95,6 @@ def leftovers(documents: Sequence[Document], speakers: Component, *, by_helm: bo
         if by_helm:  # The chart infers the mode from these CRDs.
             remedy += "; to keep the frrk8s_ metrics, have frrk8s.enabled=true in your values"
         yield step(Section.AFTER, speakers.ref, "", text, remedy)
-    for ref in map(reference, documents):
-        if (ref.kind, ref.name) == ("ConfigMap", "frr-startup") and not by_helm:
-            yield step(Section.AFTER, ref, "", "stays, but is no longer read", "delete it after the last node")
 
 
 def _is_generated(configuration: Document) -> bool:

@@ -33,14 +33,14 @@ class Handover:
     """That of a separately installed frr-k8s; empty if it is part of the release."""
     connection: Sequence[str]
 
-    def forwards(self, upgrade: str) -> Iterator[str]:
-        """Yield the steps of the migration around the line that upgrades the release."""
+    def forwards(self, upgrade: Sequence[str]) -> Iterator[str]:
+        """Yield the steps of the migration around the lines that upgrade the release."""
         is_bundled = not self.external_namespace
         if is_bundled:
             yield from self._orphan("frr-k8s")
             if self.tool is Tool.ARGO_CD:  # It may track objects by this label, and would prune the Pods.
                 yield self._disown("frr-k8s")
-        yield upgrade
+        yield from upgrade or ["# Now change the release, and wait until the speakers' DaemonSet has the new image."]
         yield (
             "# Until a node's turn, frr-k8s advertises the old routes there. "
             "Do not change Services or move their Pods meanwhile."
@@ -59,14 +59,11 @@ class Handover:
         yield "# Repeat this until the node's sessions are up, and have sent all prefixes:"
         yield peers
 
-    def backwards(self, rollback: str) -> Iterator[str]:
-        """Yield the steps of the rollback around the line that rolls the release back.
-
-        They also suit an unfinished migration.
-        """
+    def backwards(self, rollback: Sequence[str]) -> Iterator[str]:
+        """Yield the steps of the rollback around the line that rolls the release back. They suit an unfinished one too."""
         yield from self._orphan("speaker")
         yield self._disown("speaker")
-        yield rollback
+        yield from rollback or ["# Now revert the release, and wait until the speakers' DaemonSet is back."]
         # One of them is the webhook that admits FRRConfigurations.
         yield shell_text("{} rollout status deployment -l {}={}", self._kubectl(), INSTANCE, self.release)
         yield EACH_NODE

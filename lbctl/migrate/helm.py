@@ -10,11 +10,13 @@ from typing import Any, Final
 from config.model import ObjectRef
 from lbctl import platforms
 from lbctl.documents import Document
-from lbctl.documents.trees import at, metadata_map, reference
+from lbctl.documents.trees import at, metadata_map, objects_at, reference
 from lbctl.gitops.releases import OUR_CHART, Release, Tool, find, stored_in
-from lbctl.migrate import block, manager, target
+from lbctl.migrate import manager, target
+from lbctl.migrate.block import Block, image_command
+from lbctl.migrate.frr import has_frr_k8s_sessions
 from lbctl.migrate.frr_k8s import Handover
-from lbctl.migrate.installed import FRR, FRR_K8S, NATIVE, Component, Version, components, parse_version
+from lbctl.migrate.installed import FRR, FRR_K8S, NATIVE, SPEAKERS_TAINTS, Component, Version, components, parse_version
 from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
 from lbctl.output.shell import as_operand, pasteable, shell_text
@@ -30,6 +32,8 @@ FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
 WEBHOOK_SECRET: Final = "metallb-webhook-cert"  # noqa: S105 - Only its name.
 WEBHOOK_SECRET_SINCE: Final = (0, 14, 4)
 """The first version of MetalLB's chart with a Secret of that name."""
+FORCE_CONFLICTS: Final = shell_text("$(helm version --short | grep -q '^v3' || echo --server-side=true --force-conflicts)")
+"""Lets Helm 4 overwrite fields of other managers, such as a caBundle, as Helm 3 does without knowing these flags."""
 FRR_BY_DEFAULT: Final = (0, 13, 10)
 FRR_K8S_BY_DEFAULT: Final = (0, 16, 0)
 """The versions in which MetalLB's chart changed its default BGP mode."""
@@ -115,6 +119,19 @@ def prerequisites(release: Release, speakers: Component) -> Iterator[Step]:
         yield step(Section.PREREQUISITE, ref, "", text, remedy, name="pruning")
 
 
+def lost_tolerations(component: Component, release: Release) -> Iterator[Step]:
+    """Yield a prerequisite if tolerations were patched into a workload. Our chart replaces the whole list."""
+    path = f"{component.name}.tolerations"
+    kept = {at(entry, "key", "") for entry in objects_at(release.values, path)}
+    if component.name == "speaker":
+        kept |= SPEAKERS_TAINTS
+    lost = sorted({at(entry, "key", "") for entry in component.tolerations} - kept)
+    if lost and not component.ours and not release.unread:
+        text = f"the upgrade drops its toleration of {', '.join(key or 'all taints' for key in lost)}"
+        remedy = f"first add it to the release's value {_key(release, path)}"
+        yield step(Section.PREREQUISITE, component.ref, "spec.template.spec.tolerations", text, remedy, name="tolerations")
+
+
 def leftover_secret(objects: Sequence[Mapping[str, Any]], release: Release) -> Iterator[Step]:
     """Yield a prerequisite if a controller of metallb-py has recreated the webhooks' Secret during an earlier rollback."""
     version = parse_version(release.version)
@@ -139,11 +156,8 @@ def _renders_offline(release: Release) -> bool:
 class Upgrade:
     """How to upgrade a release. `values` are those to add. The commands are empty if another tool runs Helm.
 
-    With frr-k8s, the commands alone interrupt BGP. `steps` and `rollback_steps` then have the shell lines to run instead.
-    A release of a HelmChart has `steps` in place of its `command`.
-
-    `image_command` puts the image on the nodes, unless a registry has it. `strict_command` and `basic_command` can each replace
-    `command`; one that would change nothing is empty.
+    `steps` and `rollback_steps` are the shell lines around Helm's `command` and `rollback`.
+    `image_command` puts the image on the nodes, unless a registry has it.
     """
 
     name: str
@@ -157,34 +171,15 @@ class Upgrade:
     steps: Sequence[str] = ()
     rollback_steps: Sequence[str] = ()
     image_command: Sequence[str] = ()
-    strict_command: Sequence[str] = ()
-    basic_command: Sequence[str] = ()
 
-    def lines(self) -> Iterator[str]:
-        """Yield a heading, and lines to paste into a shell."""
+    def block(self) -> Block:
+        """Return what the plan prints."""
         where = f" ({self.file})" if self.file else ""
-        yield f"Upgrade of release {self.namespace}/{self.name}{where}:"
-        runs_helm = bool(self.command or self.rollback)
-        delivery = [shell_text("{}", list(self.image_command))] if self.image_command else []
-        if not runs_helm:
-            yield from (f"# First copy the image to the nodes, by their SSH names: {line}" for line in delivery)
-        yield from (f"# {note}" for note in self.notes)
-        if not runs_helm:
-            yield from (f"# Add the value {key}: {_text(value)}" for key, value in self.values.items())
-            yield f"# See {GUIDE}#helm"
-        for case, command in (("In a strict network", self.strict_command), ("For the basic install", self.basic_command)):
-            if command:
-                yield f"# {case}, replace the helm upgrade below with: {shell_text('{}', list(command))}"
-        if runs_helm:
-            steps = self.steps or [shell_text("{}", self.command)]
-            yield from block.chained([*delivery, *steps])
-        else:
-            yield from self.steps
-        if self.rollback_steps:
-            yield "# Rollback: without these steps, BGP can be down on all nodes until frr-k8s has started."
-            yield from (f"#   {line}" for line in self.rollback_steps)
-        elif self.rollback:
-            yield f"# Rollback: {shell_text('{}', self.rollback)}"
+        commands: list[str] = [shell_text("{}", list(self.image_command))] if self.image_command else []
+        if not self.rollback:
+            commands += (f"# Add the value {key}: {_text(value)}" for key, value in self.values.items())
+        heading = f"Upgrade of release {self.namespace}/{self.name}{where}:"
+        return Block(heading, self.notes, [*commands, *self.steps], self.rollback_steps)
 
 
 def upgrade(
@@ -199,62 +194,52 @@ def upgrade(
     strict: bool = False,
 ) -> Upgrade:
     """Return how to upgrade a release. `switches` are values to turn on, and `connection` lbctl's flags for the cluster."""
-    name = release.name or "metallb"
-    namespace = release.namespace or namespace
     install = target.choose(release.values, platform or platforms.judge(nodes, None), strict=strict)
-    basic: dict[str, str | bool] = {}
+    wanted: dict[str, str | bool] = {}
     if strict:
-        basic[target.STRICT_NETWORK] = True
+        wanted[target.STRICT_NETWORK] = True
     if _renders_offline(release):
-        basic["naming"] = "metallb"
-    basic.update(dict.fromkeys(switches, True))
+        wanted["naming"] = "metallb"
+    wanted.update(dict.fromkeys(switches, True))
     if repository:
-        basic["image.repository"] = repository
-    wanted = dict(basic)
-    if install.is_recommended:
-        wanted[target.RECOMMENDED] = True
-    if at(release.values, target.RECOMMENDED, default=False):  # Otherwise --reuse-values would bring it back.
-        basic[target.RECOMMENDED] = False
+        wanted["image.repository"] = repository
+    if install.is_recommended or at(release.values, target.RECOMMENDED, default=False):  # --reuse-values would keep a true.
         wanted[target.RECOMMENDED] = install.is_recommended
 
     has_registry = bool(repository or at(release.values, "image.repository", ""))
-    notes = [*_notes(release, has_registry=has_registry), *install.notes()]
+    notes = [*_notes(release), *install.notes()]
+    if install.is_recommended:
+        notes.append(f"For the basic install, set {_key(release, target.RECOMMENDED)} to false.")
     values = {_key(release, key): value for key, value in wanted.items()}
-    image_command = [] if has_registry else block.image_command(nodes, connection)
-    plain = Upgrade(name, namespace, release.tool, release.source.file, values, notes, [], [], image_command=image_command)
+    delivery = [] if has_registry else image_command(nodes, connection)
+    release = replace(release, name=release.name or "metallb", namespace=release.namespace or namespace)
+    file = release.source.file
+    plain = Upgrade(release.name, release.namespace, release.tool, file, values, notes, [], [], image_command=delivery)
     if not _runs_helm(release):
-        return replace(plain, notes=[*notes, *_other_forms(release, install)])
+        return plain
 
     # Without --wait, which fails the release while a node is down.
-    common = ["--namespace", namespace, *words_for("helm", connection)]
-
-    def command(settings: Mapping[str, str | bool]) -> list[str]:
-        words = ["helm", "upgrade", name, *_chart_arguments(release), "--reuse-values"]
-        for key, value in settings.items():
-            words += ["--set", f"{_key(release, key)}={_text(value)}"]
-        return words + common
-
-    by_hand = replace(
-        plain,
-        command=command(wanted),
-        rollback=rollback_to(replace(release, name=name, namespace=namespace), connection),
-        strict_command=[] if install.is_strict else command(wanted | {target.STRICT_NETWORK: True}),
-        basic_command=command(basic) if install.is_recommended else [],
-    )
-    if release.tool is Tool.HELM:
-        return by_hand
-    disown = ["kubectl", *words_for("kubectl", connection), *manager.disown(release)]
-    return replace(by_hand, command=[], steps=[shell_text("{}", disown), shell_text("{}", by_hand.command)])
+    command = ["helm", "upgrade", release.name, *_chart_arguments(release), "--reuse-values"]
+    for key, value in values.items():
+        command += ["--set", f"{key}={_text(value)}"]
+    command += ["--namespace", release.namespace, *words_for("helm", connection)]
+    force = [FORCE_CONFLICTS] if release.is_server_side else []
+    steps = [shell_text("{}", [*command, *force])]
+    if release.tool is Tool.K3S:
+        steps.insert(0, shell_text("kubectl {}", [*words_for("kubectl", connection), *manager.disown(release)]))
+        command = []
+    revision = str(release.revision or "REVISION")  # Without one, a second attempt would return to metallb-py.
+    rollback = ["helm", "rollback", release.name, revision, "--namespace", release.namespace, *words_for("helm", connection)]
+    return replace(plain, command=command, rollback=rollback, steps=steps, rollback_steps=[shell_text("{}", rollback + force)])
 
 
-def rollback_to(release: Release, connection: Mapping[str, str]) -> list[str]:
-    """Return the command that restores a revision. With its number, a second attempt leads to the same one."""
-    words = ["helm", "rollback", release.name]
-    if release.revision:
-        words.append(str(release.revision))
-    if release.is_server_side:  # MetalLB 0.14's chart sets a caBundle that a controller has taken over since.
-        words.append("--force-conflicts")
-    return [*words, "--namespace", release.namespace, *words_for("helm", connection)]
+def way_back(revision: Release, objects: Sequence[Mapping[str, Any]], connection: Mapping[str, str]) -> Sequence[str]:
+    """Return the rollback that the plan had for a revision; none for the user's own chart, which may have more pools by now."""
+    planned = upgrade(revision, namespace=revision.namespace, repository="", switches=(), connection=connection)
+    speakers = speakers_of(revision, None)
+    if has_frr_k8s_sessions(objects, speakers):
+        planned = node_by_node(planned, speakers, connection)
+    return () if revision.subchart else planned.rollback_steps
 
 
 def _runs_helm(release: Release) -> bool:
@@ -262,23 +247,12 @@ def _runs_helm(release: Release) -> bool:
     return release.tool is Tool.HELM or (release.tool is Tool.K3S and bool(release.revision))
 
 
-def _other_forms(release: Release, install: target.Target) -> Iterator[str]:
-    """Yield the alternatives to the values of a release that has no command."""
-    if not install.is_strict:
-        yield f"In a strict network, also add the value {_key(release, target.STRICT_NETWORK)}: true"
-    if install.is_recommended:
-        yield f"For the basic install, leave out {_key(release, target.RECOMMENDED)}."
-
-
 def node_by_node(plain: Upgrade, speakers: Component, connection: Mapping[str, str]) -> Upgrade:
     """Return the upgrade with the steps that take over the BGP sessions of these speakers' frr-k8s."""
     flags = words_for("kubectl", connection)
     tool = Tool.HELM if plain.rollback else plain.tool
     handover = Handover(plain.name, plain.namespace, tool, speakers.external_frr_k8s, flags)
-    command = shell_text("{}", plain.command) or " && ".join(plain.steps)
-    command = command or "# Now change the release, and wait until the speakers' DaemonSet has the new image."
-    rollback = shell_text("{}", plain.rollback) or "# Now revert the release, and wait until the speakers' DaemonSet is back."
-    return replace(plain, steps=list(handover.forwards(command)), rollback_steps=list(handover.backwards(rollback)))
+    return replace(plain, steps=[*handover.forwards(plain.steps)], rollback_steps=[*handover.backwards(plain.rollback_steps)])
 
 
 def _key(release: Release, key: str) -> str:
@@ -297,25 +271,23 @@ def _chart_arguments(release: Release) -> list[str]:
     return [as_operand(parent_chart), "--dependency-update"]
 
 
-def _notes(release: Release, *, has_registry: bool) -> Iterator[str]:
-    if not has_registry:
-        setting = f"{_key(release, 'image.repository')}=REGISTRY/metallb-py"
-        yield f"With a registry, use REGISTRY=… in place of NODES. Then set {setting}, or pass --image-repository to this plan."
+def _notes(release: Release) -> Iterator[str]:
     if not release.name:
-        yield "Name and namespace are assumed: see `helm list -A`. Under Argo CD, add the value naming: metallb instead."
+        naming = _key(release, "naming")
+        yield f"Name and namespace are assumed: see `helm list -A`. Under Argo CD, add the value {naming}: metallb instead."
     elif not release.namespace:
         yield "The namespace is assumed, because these files do not set it. To change it, pass --namespace."
     if release.subchart:
         yield f"In your Chart.yaml, replace the dependency metallb with name: {OUR_CHART}, alias: {release.subchart}."
+        yield "A rollback also reverts your own templates. Do not use it once you have added a pool to them."
     elif not _runs_helm(release):
         yield (
             f"Managed by {release.tool}: publish the chart ({INSTALL_GUIDE}) and point the release at it. "
             "Keep its name and values."
         )
     if release.tool is Tool.K3S and release.revision:
-        yield "The annotation stops the Helm controller for this release. If a file defines the HelmChart, add it there too."
-        yield "It stays after a rollback. Remove it only when helm status shows MetalLB as deployed."
+        yield "The annotation stops the Helm controller. Keep it, also after a rollback, and add it to the HelmChart's file."
     elif release.tool is Tool.K3S:
         yield "First set failurePolicy: abort in the HelmChart, or a failed upgrade uninstalls the release, with your pools."
     elif release.tool is Tool.HELM and not release.revision:
-        yield "Look up the current revision with helm history, and add its number to the rollback."
+        yield "REVISION is the current one in helm history."

@@ -27,6 +27,8 @@ FRR: Final = "frr"
 FRR_K8S: Final = "frr-k8s"
 BGP_MODES: Final = (NATIVE, FRR, FRR_K8S)
 LINUX: Final = "kubernetes.io/os"
+SPEAKERS_TAINTS: Final = frozenset({"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"})
+"""What MetalLB's speakers tolerate by default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class Component:
     nodes: Mapping[str, str] = field(default_factory=dict)
     """Its nodeSelector."""
     has_node_affinity: bool = False
+    tolerations: Sequence[Mapping[str, Any]] = ()
     limits: Mapping[str, Any] = field(default_factory=dict)
 
     @property
@@ -114,6 +117,7 @@ def _component(document: Mapping[str, Any], container: Mapping[str, Any]) -> Com
         environment=environment,
         nodes={name: value for name, value in node_selector.items() if name != LINUX},
         has_node_affinity=bool(at(document, "spec.template.spec.affinity.nodeAffinity", dict[str, Any]())),
+        tolerations=objects_at(document, "spec.template.spec.tolerations"),
         limits=at(container, "resources.limits", dict[str, Any]()),
     )
 

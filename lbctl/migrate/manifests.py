@@ -49,6 +49,9 @@ def custom_settings(component: Component) -> Iterator[Step]:
     remedy = f"patch metallb-py's {component.name} in the same way"
     for path, text in _changes(component):
         yield step(Section.PREREQUISITE, ref, path, text, remedy, name="custom-settings")
+    if component.name == "controller" and component.tolerations:
+        text = "manifests/ lacks them, so the plan's commands patch them in again"
+        yield step(Section.AFTER, ref, "spec.template.spec.tolerations", text, "keep that patch in later upgrades")
     if component.limits:
         text = "has resource limits, which manifests/ does not set"
         yield step(Section.AFTER, ref, "resources.limits", text, "see docs/how-to/sizing.md")

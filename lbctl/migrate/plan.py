@@ -26,12 +26,12 @@ from lbctl.gitops import limits, values
 from lbctl.gitops.releases import Release, Tool, namespaces
 from lbctl.gitops.repository import UNREAD, is_configuration
 from lbctl.gitops.units import Unit, compile_units
-from lbctl.migrate import differences, frr, helm, legacy_metallb, manager, manifests, route_failover, unfinished
+from lbctl.migrate import differences, frr, helm, legacy_metallb, manager, manifests, progress
 from lbctl.migrate.affected import Installation
-from lbctl.migrate.installed import Component, Version, components
+from lbctl.migrate.installed import SPEAKERS_TAINTS, Component, Version, components
+from lbctl.migrate.progress import Progress
 from lbctl.migrate.rejections import find_rejections
 from lbctl.migrate.steps import GUIDE, Section, Step, step
-from lbctl.migrate.unfinished import Unfinished
 from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.shell import pasteable
 from lbctl.platforms import Platform
@@ -39,7 +39,6 @@ from lbctl.platforms import Platform
 Object = Mapping[str, Any]
 REGISTRY_STEP: Final = "registry"
 PATTERN: Final = frozenset("*?[")
-TOLERATED_TAINTS: Final = frozenset({"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +69,7 @@ class Plan:
     platform: Platform = field(default_factory=Platform)
     applied: Object | None = None
     """MetalLB's DaemonSet, if it runs in the cluster without a Helm release, where manifests/ would replace it."""
-    unfinished: Unfinished | None = None
+    progress: Progress | None = None
 
     def frr_k8s_speakers(self, release: Release) -> Component | None:
         """Return the speakers of a release, if frr-k8s holds their BGP sessions."""
@@ -101,16 +100,17 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
     begun = None
     running = None
     if everything:  # In files, no object has Helm's annotations, or shows who has applied it.
-        has_metallbs_role = ObjectRef("Role", DEFAULT_NAMESPACE, "pod-lister") in map(reference, objects)
-        begun = unfinished.find(objects, had_metallb=has_metallbs_role or bool(helm.last_of_metallb(documents)))
+        begun = progress.find(objects, has_metallbs_revision=bool(helm.last_of_metallb(documents)))
         running = next(filter(_is_metallbs_speaker, objects), None)
         for release in pending:
             steps += helm.leftover_secret(objects, release)
+            for component in components(objects):
+                steps += helm.lost_tolerations(component, release)
         steps += manager.outdated_helm_charts(releases)
     if running:
         steps += _delivery_steps(running, objects, pending, platform, stated)
     if begun:
-        steps.append(begun.step())
+        steps += begun.steps()
 
     is_installed = releases or any(_operator(objects)) or any(components(objects))
     is_configured = any(map(is_configuration, objects))
@@ -198,6 +198,9 @@ def _deployment_steps(
         yield from manifests.quotas(objects, watched)
     if installed or by_helm:
         yield from manifests.excluded_interfaces(objects)
+    for node in objects:
+        if node.get("kind") == "Node" and not by_helm:  # The chart keeps MetalLB's tolerations.
+            yield from _taints(node)
     yield from _operator(objects)
     for release in releases:
         yield from map(_of_problem, values.problems(release))
@@ -223,11 +226,10 @@ def _comparison_steps(
     for unit in units:
         yield from _rejected(objects, unit.compiled, speakers, unit.context)
         yield from differences.steps(Installation(speakers, helm_values, unit.compiled, objects))
-        yield from route_failover.steps(unit.compiled)
     by_helm = release is not None
     yield from frr.bfd_ports(objects, speakers, by_helm=by_helm)
     yield from frr.changes(objects, speakers, by_helm=by_helm)
-    yield from frr.leftovers(objects, speakers, by_helm=by_helm)
+    yield from frr.leftovers(speakers, by_helm=by_helm)
 
 
 def _accept(steps: Iterable[Step], accepted: frozenset[str], pending: Sequence[Release]) -> Iterator[Step]:
@@ -353,7 +355,6 @@ def _nodes(documents: Iterable[Object], compiled: Compiled) -> Iterator[Step]:
             listed = objects_at(document, "status.addresses")
             entries = [(at(entry, "type", ""), at(entry, "address", "")) for entry in listed]
             addresses[NodeName(ref.name)] = node_addresses.read(entries)
-            yield from _taints(document)
     node_by_address = node_addresses.owners(addresses.items())
     for pool in compiled.config.pools.values():
         for address, node in node_by_address.items():
@@ -366,7 +367,7 @@ def _taints(node: Object) -> Iterator[Step]:
     """Yield the taints that keep MetalLB's speaker off a node, but not ours."""
     taints = objects_at(node, "spec.taints")
     repelling = {at(taint, "key", "") for taint in taints if taint.get("effect") != "PreferNoSchedule"}
-    if untolerated := sorted(repelling - TOLERATED_TAINTS):
+    if untolerated := sorted(repelling - SPEAKERS_TAINTS):
         ref = reference(node)
         text = f"has the taint {', '.join(untolerated)}; metallb-py's speakers run there too, and may announce"
         remedy = f"{pasteable('lbctl maintenance start {}', ref.name)}, if it must not announce"

@@ -48,7 +48,7 @@ class Target:
             tests = "send test packets with a foreign source IP, and " if self.is_recommended else ""
             yield (
                 f"WARNING: speakers {tests}answer ARP for each other. Some switches and hosting providers disconnect "
-                "a node for that. There, use the form for a strict network."
+                "a node for that. There, run this plan with --strict-network."
             )
 
 

@@ -34,7 +34,17 @@ from tests.cluster.speakers import logs, marked
 from tests.support.installs import metallb_manifest
 from tests.support.installs.clone import FAILED, Clone
 from tests.support.installs.metallb_chart import stand_in
-from tests.support.installs.switching import HELM_CHART, block_in, controller_runs_jobs, helm_chart, helm_chart_crd, rollback_in
+from tests.support.installs.switching import (
+    CONTROL_PLANE,
+    HELM_CHART,
+    TOLERATION,
+    block_in,
+    controller_runs_jobs,
+    helm_chart,
+    helm_chart_crd,
+    paste,
+    rollback_in,
+)
 from tests.support.marks import long
 from tests.support.programs import METALLB, NEWEST_METALLB
 from tools.deploy.trial import nodes_running
@@ -227,6 +237,64 @@ def test_the_pasted_plan_switches_and_rolls_back_without_loss(
     assert max(power_cut.values()) <= POWER_CUT_MAX_S
 
 
+@pytest.fixture
+def tainted_cluster(empty_cluster: Cluster, ips: dict[str, str], installer: str, tmp_path: Path) -> Iterator[Cluster]:
+    """Every node has the control plane's taint, and MetalLB's controller tolerates it."""
+    cluster = empty_cluster
+    if installer == "helm":
+        value = f"--set-json=controller.tolerations={json.dumps([TOLERATION])}"
+        cluster.helm("upgrade", "metallb", tmp_path / "metallb", f"--namespace={NAMESPACE}", "--reuse-values", value)
+    else:
+        patch = json.dumps({"spec": {"template": {"spec": {"tolerations": [TOLERATION]}}}})
+        cluster.kubectl("patch", "deployment/controller", f"--namespace={NAMESPACE}", f"--patch={patch}")
+    cluster.kubectl("taint", "nodes", "--all", f"{CONTROL_PLANE}:NoSchedule")
+    cluster.wait_installed()
+    wait_for_usual_nodes(cluster, ips)
+    yield cluster
+    cluster.kubectl("taint", "nodes", "--all", f"{CONTROL_PLANE}-")
+
+
+@pytest.mark.needs("zsh")
+@pytest.mark.parametrize(("installer", "prompt"), [("manifests", "zsh"), ("helm", "bash")])
+def test_on_tainted_nodes_every_block_can_be_pasted_twice(tainted_cluster: Cluster, clone: Clone, prompt: str) -> None:
+    cluster = tainted_cluster
+    pools = configuration(cluster)
+    assigned = external_ips(cluster)
+
+    def assert_serving(image: str) -> None:
+        cluster.wait_installed()
+        wait_for(lambda: pod_images(cluster) == {image}, "the last old Pod to end")
+        assert configuration(cluster) == pools
+        assert external_ips(cluster) == assigned
+        name = f"new-{len(assigned)}"
+        cluster.apply(load_balancer(name, "web", {}, ports=[{"port": 80}]))
+        ip = cluster.external_ip(name)
+        wait_for(lambda: cluster.curl(ip), f"an answer from {ip}")
+        assigned[name] = external_ips(cluster)[name]
+
+    def paste_twice(block: str, image: str) -> None:
+        for _ in range(2):
+            print(block, paste(block, prompt, clone.folder, clone.environment), sep="", flush=True)
+            assert_serving(image)
+
+    def plan_once_it_is_ready() -> str:
+        return wait_for(lambda: printed_plan(clone), "the old Pods to be gone", retry=AssertionError)
+
+    before = printed_plan(clone)
+    paste(block_in(before), prompt, clone.folder, clone.environment)
+    during = clone.shell("lbctl migrate plan", 1)
+    assert "the migration is not finished" in during
+    assert_serving(product().image)
+    paste(block_in(before), prompt, clone.folder, clone.environment)
+    assert_serving(product().image)
+    after = plan_once_it_is_ready()
+    paste_twice(block_in(after), product().image)
+
+    for plan in (after, during, before):  # The guide points to these.
+        paste_twice(rollback_in(plan), METALLB_IMAGE)
+    assert "Ready to migrate" in plan_once_it_is_ready()
+
+
 def test_a_helm_chart_neither_brings_metallb_back_nor_deletes_the_pools(
     empty_cluster: Cluster, ips: dict[str, str], clone: Clone, tmp_path: Path
 ) -> None:
@@ -247,7 +315,8 @@ def test_a_helm_chart_neither_brings_metallb_back_nor_deletes_the_pools(
         assert not repeat_the_job(tmp_path / "after")
     assert external_ips(cluster) == before["ips"]
 
-    # The controller would do this without the annotation, when the HelmChart is deleted.
+    clone.shell(f"kubectl delete {HELM_CHART} --timeout=60s")
+    # The controller would have done this without the annotation.
     clone.shell(f"kubectl delete crd helmcharts.helm.cattle.io && helm uninstall metallb -n {NAMESPACE}")
     assert configuration(cluster) == before["configuration"]
     assert max(migration.values()) <= ROLLOUT_MAX_S

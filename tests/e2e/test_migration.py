@@ -1,4 +1,4 @@
-"""The page about moving from MetalLB, as a reader does what it says: in one shell, in order, each answer as promised.
+"""A switch from MetalLB's manifest, the plan's rollback without a saved file, and the conversion that the guide shows.
 
 MetalLB's own speakers play their part where they are offered. Elsewhere ours do, started as MetalLB's are: by its manifest's
 names, flags and labels.
@@ -6,7 +6,6 @@ names, flags and labels.
 
 from __future__ import annotations
 
-import re
 import shlex
 from pathlib import Path
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.manual.pages import LAB, ROOT, Step, run, steps
+from tests.support.manual.pages import LAB, ROOT, Step, run, steps, unchecked
 from tests.support.programs import METALLB
 from tools.release.manifest import combined_manifest
 from tools.release.product import product
@@ -82,13 +81,16 @@ def before(home: Path) -> list[Step]:
 
 
 @pytest.mark.needs("root", "nft")
-def test_documented_migration_keeps_all_ips(tmp_path: Path) -> None:
-    page = PAGE.read_text()
-    # The lab runs only images with our name, so lbctl sees no MetalLB to plan for, or to save.
-    page = page.replace("metallb-rollback.yaml", "~/metallb-native.yaml")
-    # The page shows kubectl's commands without their output.
-    _, *move, convert = steps(re.sub(r"(?m)^    (kubectl .*)", r"```console\n$ \1\n...\n```", page))
-    assert len(move) == 9
+def test_a_switch_and_the_printed_rollback_keep_all_ips(tmp_path: Path) -> None:
+    """The lab runs only images with our name, so lbctl sees no MetalLB to plan for, or to save."""
+    _, convert = steps(PAGE.read_text())
+    move = unchecked(
+        "kubectl apply -k manifests/overlays/recommended",
+        "kubectl rollout status daemonset/speaker -n metallb-system",
+        "lbctl migrate plan | sed -n '/^To roll back:/,/^$/p' | grep '^  ' > ~/rollback.sh",
+        "cp ~/metallb-native.yaml ~/$(grep -o 'metallb-rollback-.*yaml' ~/rollback.sh)",
+        "(cd ~ && . ./rollback.sh)",
+    )
     old_configuration = Step("kubectl apply -f tests/unit/lbctl/migrate/files/metallb-layer2.yaml", "...")
     same_ips = Step(f'[ "$({ADDRESSES})" = "$before" ]', "")
     run([*before(tmp_path), *move, same_ips, old_configuration, convert], tmp_path, limit_s=500)

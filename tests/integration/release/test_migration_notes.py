@@ -32,16 +32,20 @@ async def test_each_form_renders_and_only_the_basic_install_gets_a_further_step(
             release = json.loads(run(program, *command[1:], "--dry-run=server", "--output=json"))
             return release["manifest"], release["info"]["notes"]
 
+        def planned(*flags: str) -> list[str]:
+            (upgrade,) = json.loads(run(sys.executable, "-m", "lbctl", "migrate", "plan", "--output=json", *flags))["upgrades"]
+            return upgrade["command"]
+
         values = "--set=fullnameOverride=metallb,standInImage=localhost/metallb:v0.16.2"
         run(program, "install", "metallb", stand_in(tmp_path), f"--namespace={NAMESPACE}", "--create-namespace", values)
-        (upgrade,) = json.loads(run(sys.executable, "-m", "lbctl", "migrate", "plan", "--output=json"))["upgrades"]
-
-        manifest, notes = rehearse(upgrade["strict_command"])
+        manifest, notes = rehearse(planned("--strict-network"))
         assert "--strict-network" in manifest
         assert "--fast-failover" in manifest
         assert "basic install" not in notes
 
-        manifest, notes = rehearse(upgrade["basic_command"])
+        basic = "--set=recommended.enabled=false"
+        run(program, "upgrade", "metallb", tmp_path / "metallb", f"--namespace={NAMESPACE}", "--reuse-values", basic)
+        manifest, notes = rehearse(planned())
         assert "NET_ADMIN" not in manifest
         (further_step,) = (line.split() for line in notes.splitlines() if line.startswith("  helm upgrade"))
         manifest, _ = rehearse(further_step)

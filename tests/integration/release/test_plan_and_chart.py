@@ -21,6 +21,7 @@ from lbctl.gitops import values
 from lbctl.gitops.releases import Release, Tool
 from tests.integration.release.helm import ignored, template
 from tests.support.installs.metallb_chart import stand_in
+from tests.support.installs.switching import block_in, paste, rollback_in
 from tests.support.lbctl.gitops import argo, flux
 from tests.support.ports import free_port
 from tests.support.programs import skip_if_missing
@@ -131,11 +132,12 @@ async def test_the_printed_commands_upgrade_and_roll_back_a_release(tmp_path: Pa
         output = run(plan, 1)
         assert "FRRConfiguration edge/mine" in output
         assert "psp: " in output
-        *_, upgrade, rollback = output.splitlines()
-        assert "FRRConfiguration mine" in run(upgrade.replace("confirm=true", "confirm=false"), 1)
-        run(upgrade)
+        unconfirmed = "helm upgrade metallb charts/metallb-py -n edge --reuse-values"
+        assert "FRRConfiguration mine" in run(unconfirmed, 1)
+        shell_environment = environment | {"PATH": f"{programs}:/usr/bin:/bin"}
+        paste(block_in(output), "bash", ROOT, shell_environment)
         assert "registry.example.org/metallb-py:" in run("kubectl get daemonset/metallb-speaker -n edge -o wide")
-        run(rollback.partition("Rollback: ")[2])
+        paste(rollback_in(output), "bash", ROOT, shell_environment)
 
         run(f"{plan} --accept frr-configuration")
 

@@ -18,14 +18,23 @@ from lab.cluster import binaries
 from lab.cluster.relay import Listen
 from lab.runtime.processes import GO_ENV
 from tests.integration.release.helm import NAMESPACE, template
-from tests.support.installs import metallb_manifest
+from tests.support.installs import metallb_manifest, switching
 from tests.support.installs.metallb_chart import stand_in
-from tests.support.installs.switching import HELM_CHART, block_in, controller_runs_jobs, helm_chart, helm_chart_crd, rollback_in
+from tests.support.installs.switching import (
+    HELM_CHART,
+    TOLERATION,
+    block_in,
+    controller_runs_jobs,
+    helm_chart,
+    helm_chart_crd,
+    rollback_in,
+)
 from tests.support.marks import long
 from tests.support.ports import free_port
 from tests.support.programs import skip_if_missing
 from tools.release.product import ROOT, product
 
+pytestmark = pytest.mark.needs("zsh")
 IMAGE = "localhost/metallb:v0.16.2"
 PLAN = "lbctl migrate plan --metallb-version 0.16.2"
 POOL = """
@@ -65,6 +74,18 @@ class Shell:
         assert done.returncode == status, done.stdout + done.stderr
         return done.stdout
 
+    def paste(self, lines: str, prompt: str = "zsh", *, succeeds: bool = True) -> str:
+        return switching.paste(lines, prompt, self.folder, self._environment, succeeds=succeeds)
+
+    def patch_in_toleration(self, name: str) -> None:
+        patch = json.dumps({"spec": {"template": {"spec": {"tolerations": [TOLERATION]}}}})
+        self.run(f"kubectl patch deployment {name} -n {NAMESPACE} -p '{patch}'")
+
+    def report_rollout(self) -> None:
+        """Do the DaemonSet controller's part, for all generations to come."""
+        status = {"observedGeneration": 99}
+        self.run(f"kubectl patch daemonset speaker -n {NAMESPACE} --subresource=status -p '{json.dumps({'status': status})}'")
+
     def get(self, what: str) -> dict[str, Any]:
         return json.loads(self.run(f"kubectl get -n {NAMESPACE} {what} -o json"))
 
@@ -98,31 +119,37 @@ async def shell(tmp_path: Path) -> AsyncIterator[Shell]:
         yield Shell(tmp_path, programs, server.kubeconfig)
 
 
-def without_waiting(rollback: str) -> str:
-    """No controller reports on the rollout."""
-    return rollback.replace("rollout status", "rollout status --watch=false")
-
-
-@pytest.mark.parametrize("verb", ["apply", pytest.param("apply --server-side", marks=long), pytest.param("create", marks=long)])
-async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shell: Shell, verb: str) -> None:
+@pytest.mark.parametrize(
+    ("verb", "prompt"),
+    [("apply", "zsh"), pytest.param("apply --server-side", "bash", marks=long), pytest.param("create", "bash", marks=long)],
+)
+async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shell: Shell, verb: str, prompt: str) -> None:
     shell.run(f"kubectl {verb} -f -", stdin=metallb_manifest.manifest(IMAGE))
+    shell.report_rollout()
     metallbs = shell.specs()
     plan = shell.run(PLAN)
 
     shell.add_program("make", "false")
-    shell.run(block_in(plan), 1)
+    shell.paste(block_in(plan), prompt, succeeds=False)
     assert shell.specs() == metallbs
 
     shell.add_program("make", "true")
     for _ in range(2):
-        shell.run(block_in(plan))
+        shell.paste(block_in(plan), prompt)
     assert {"--fast-failover", "--traffic-steering"} <= set(shell.speaker()["args"])
-    assert "Nothing to migrate" in shell.run(PLAN)
     switched = shell.specs()
+    later_plan = shell.run(PLAN)
+    assert "Nothing to migrate" in later_plan
+    assert rollback_in(later_plan) == rollback_in(plan)
+    for _ in range(2):
+        shell.paste(block_in(later_plan), prompt)
+    assert "Role pod-lister" not in shell.specs()
 
     for _ in range(2):
-        shell.run(without_waiting(rollback_in(plan)))
+        shell.paste(rollback_in(plan), prompt)
         assert shell.specs() == metallbs
+    shell.paste(block_in(later_plan), prompt, succeeds=False)
+    assert shell.specs() == metallbs
 
     shell.run(block_in(shell.run(f"{PLAN} --strict-network --image-repository registry.example.org/lb/metallb-py")))
     assert "--strict-network" in shell.speaker()["args"]
@@ -132,19 +159,58 @@ async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shel
     assert shell.specs() == switched
 
 
-async def test_a_helm_chart_is_disowned_and_the_rollback_can_be_repeated(shell: Shell) -> None:
+async def test_a_rollback_stops_without_its_file_and_the_plan_finishes_an_interrupted_one(shell: Shell) -> None:
+    shell.run("kubectl apply -f -", stdin=metallb_manifest.manifest(IMAGE))
+    shell.patch_in_toleration("controller")
+    shell.report_rollout()
+    metallbs = shell.specs()
+    plan = shell.run(PLAN)
+    for _ in range(2):
+        shell.paste(block_in(plan), "bash")
+        assert shell.get("deployment/controller")["spec"]["template"]["spec"]["tolerations"].count(TOLERATION) == 1
+    switched = shell.specs()
+
+    (saved,) = shell.folder.glob("metallb-rollback-*")
+    elsewhere = saved.rename(shell.folder / "elsewhere.yaml")
+    shell.paste(rollback_in(plan), "bash", succeeds=False)
+    assert shell.specs() == switched
+
+    elsewhere.rename(saved)
+    shell.run(f"kubectl apply -f {saved}")
+    plan = shell.run(PLAN, 1)
+    assert "the rollback is not finished" in plan
+    shell.paste(block_in(plan), "bash")
+    assert shell.specs() == metallbs
+
+
+@pytest.mark.parametrize("helm", [3, 4])
+async def test_a_helm_chart_is_disowned_and_the_rollback_can_be_repeated(shell: Shell, helm: int) -> None:
+    """The job of k3s installs with Helm 4, whichever the user has."""
     shell.install_chart()
+    if helm == 3:
+        with skip_if_missing():
+            (shell.folder / "helm").symlink_to(binaries.oldest_helm())
     shell.run("kubectl create -f -", stdin=helm_chart_crd())
     shell.create_pool()
     shell.run("kubectl create -f -", stdin=helm_chart())
     plan = shell.run(PLAN)
 
-    notes = shell.run(block_in(plan))
-    assert "helm rollback metallb 1 " in notes
-    assert not controller_runs_jobs(shell.get(HELM_CHART))
     for _ in range(2):
-        shell.run(rollback_in(plan))
+        shell.paste(block_in(plan))
+    assert not controller_runs_jobs(shell.get(HELM_CHART))
+    assert "finalizers" not in shell.get(HELM_CHART)["metadata"]
+    later_plan = shell.run(PLAN)
+    if helm == 4:  # A field of MetalLB's chart now has another manager.
+        shell.run(f"kubectl set image daemonset/metallb-speaker -n {NAMESPACE} speaker=localhost/metallb-py:other")
+    for printed, prompt in ((plan, "zsh"), (later_plan, "bash")):
+        shell.paste(rollback_in(printed), prompt)
         assert shell.speaker()["image"] == IMAGE
+    if helm == 3:  # A colleague with Helm 4 rolls back the next attempt.
+        metallbs = shell.specs()
+        shell.paste(block_in(plan))
+        (shell.folder / "helm").unlink()
+        shell.paste(rollback_in(plan))
+        assert shell.specs() == metallbs
 
     shell.run(block_in(shell.run(PLAN)))
     assert shell.speaker()["image"] == product().image
@@ -153,6 +219,19 @@ async def test_a_helm_chart_is_disowned_and_the_rollback_can_be_repeated(shell: 
 
     shell.run(f"helm uninstall metallb -n {NAMESPACE}")
     assert shell.get("ipaddresspools")["items"]
+
+
+async def test_the_upgrade_waits_until_a_patched_toleration_is_in_the_values(shell: Shell) -> None:
+    shell.install_chart()
+    shell.patch_in_toleration("metallb-controller")
+    plan = shell.run(PLAN, 1)
+    assert "[tolerations]" in plan
+    assert "helm upgrade" not in plan
+
+    values = json.dumps({"controller": {"tolerations": [TOLERATION]}})
+    shell.run(f"helm upgrade metallb ./metallb -n {NAMESPACE} --reuse-values -f -", stdin=values)
+    shell.paste(block_in(shell.run(PLAN)))
+    assert TOLERATION in shell.get("deployment/metallb-controller")["spec"]["template"]["spec"]["tolerations"]
 
 
 async def test_a_stalled_upgrade_gets_the_image_and_metallbs_revision(shell: Shell) -> None:
@@ -164,13 +243,10 @@ async def test_a_stalled_upgrade_gets_the_image_and_metallbs_revision(shell: She
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker-n1", "namespace": NAMESPACE}}
     pod["spec"] = daemon_set["spec"]["template"]["spec"] | {"nodeName": "n1"}
     shell.run("kubectl create -f -", stdin=yaml.safe_dump(pod))
-    waiting = {"name": "speaker", "state": {"waiting": {"reason": "ImagePullBackOff"}}}
-    patch = json.dumps({"status": {"containerStatuses": [waiting]}})
-    shell.run(f"kubectl patch pod speaker-n1 -n {NAMESPACE} --subresource=status -p '{patch}'")
 
     plan = shell.run(PLAN, 1)
-    assert "the migration has stalled: on n1, a new Pod has ImagePullBackOff" in plan
-    assert "\n  make deploy IMAGE_ONLY=1 " in block_in(plan)
+    assert "the migration is not finished: Pod speaker-n1 has not started" in plan
+    assert block_in(plan).startswith("  make deploy IMAGE_ONLY=1 ")
     shell.run(rollback_in(plan))
     assert shell.speaker()["image"] == IMAGE
 

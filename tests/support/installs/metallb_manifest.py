@@ -7,6 +7,7 @@ from typing import Any
 import yaml
 
 from lab.cluster.handle import MANIFESTS, NAMESPACE
+from tests.support.installs.switching import TOLERATION
 
 RBAC = "rbac.authorization.k8s.io"
 READ = ["get", "list", "watch"]
@@ -72,6 +73,7 @@ def _speakers(image: str) -> dict[str, Any]:
         "volumeMounts": [{"name": "memberlist", "mountPath": "/etc/ml_secret_key"}],
     }
     pod = {"hostNetwork": True, "volumes": [{"name": "memberlist", "secret": {"secretName": "memberlist"}}]}
+    pod["tolerations"] = [TOLERATION]
     return _workload("DaemonSet", "speaker", image, container, pod)
 
 

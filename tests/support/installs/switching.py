@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -10,20 +13,39 @@ import yaml
 from lab.cluster.handle import NAMESPACE
 
 HELM_CHART = "helmcharts.helm.cattle.io/metallb -n kube-system"
+CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+TOLERATION = {"key": CONTROL_PLANE, "operator": "Exists", "effect": "NoSchedule"}
+PROMPTS = {"bash": ["bash", "--norc", "-i"], "zsh": ["zsh", "-f", "-i", "+Z"]}
 
 
 def block_in(plan: str) -> str:
-    """Return the indented lines under the last heading, with their comments."""
+    """Return the indented lines at the end."""
     return re.search(r"(?m)(^  .*\n)+\Z", plan)[0]
 
 
 def rollback_in(plan: str) -> str:
-    return re.search(r"(?m)^  # Rollback: (.*)", plan)[1]
+    return re.search(r"(?m)^To roll back:\n((  .*\n)+)", plan)[1]
+
+
+def paste(lines: str, shell: str, folder: Path, environment: Mapping[str, str], *, succeeds: bool = True) -> str:
+    """Type lines at a shell's prompt, where quotes, comments and ! differ from a script. Return what they print."""
+    done = subprocess.run(
+        PROMPTS[shell],
+        cwd=folder,
+        env=environment,
+        input=lines,
+        capture_output=True,
+        text=True,
+        check=False,
+        start_new_session=True,
+    )
+    assert (done.returncode == 0) == succeeds, done.stdout + done.stderr
+    return done.stdout
 
 
 def helm_chart() -> str:
     spec = {"repo": "https://charts.example.org/metallb", "chart": "metallb", "targetNamespace": NAMESPACE}
-    metadata = {"name": "metallb", "namespace": "kube-system"}
+    metadata = {"name": "metallb", "namespace": "kube-system", "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"]}
     return yaml.safe_dump({"apiVersion": "helm.cattle.io/v1", "kind": "HelmChart", "metadata": metadata, "spec": spec})
 
 

@@ -6,9 +6,11 @@ import pytest
 import yaml
 
 from lbctl.documents import Document
+from lbctl.gitops.releases import Release, Tool
 from lbctl.migrate import applied, manager, target
 from lbctl.migrate.block import image_command
 from lbctl.migrate.plan import Stated, plan
+from lbctl.migrate.progress import Stage
 from lbctl.migrate.steps import Section
 from lbctl.platforms import Platform
 from tests.support.installs.metallb_manifest import manifest
@@ -35,9 +37,13 @@ def node(labels=None, os_image="Debian", provider=""):
     return document
 
 
-def pod(name, image, on="n1", waiting=""):
+def pod(name, image, on="n1", phase="Running"):
     spec = {"nodeName": on, "containers": [{"name": name.partition("-")[0], "image": image}]}
-    return resource("v1", "Pod", name, spec=spec, status={"containerStatuses": [{"state": {"waiting": {"reason": waiting}}}]})
+    return resource("v1", "Pod", name, spec=spec, status={"phase": phase})
+
+
+def role(name):
+    return resource("rbac.authorization.k8s.io/v1", "Role", name)
 
 
 def planned(*objects, **stated):
@@ -88,36 +94,59 @@ def test_kind_loads_the_image_itself():
 )
 def test_cilium_in_place_of_kube_proxy_decides_the_install(tag, folder, note):
     migration = planned(speakers(), node(), {"kind": "PodList"}, pod("cilium-x7k2p", f"quay.io/cilium/cilium:{tag}"))
-    block = applied.switch(migration.applied, target.choose({}, migration.platform), "", [], {})
-    assert block.commands[-1].endswith(folder)
-    assert note in " ".join(block.notes)
+    install = target.choose({}, migration.platform)
+    assert applied.switch(migration.applied, [], install, "", {})[-1].endswith(folder)
+    assert note in " ".join(install.notes())
 
 
 @pytest.mark.parametrize(
-    ("waiting", "state", "first_command"),
+    ("objects", "message", "first_commands"),
     [
-        ("ContainerCreating", "is not finished", "lbctl status"),
-        ("CrashLoopBackOff", "has stalled", "lbctl status"),
-        ("ErrImagePull", "has stalled", "make deploy"),
+        ([speakers(OURS), pod("speaker-b", METALLB, on="n2")], "migration is not finished: MetalLB still runs on n2", ["make"]),
+        ([speakers(OURS), pod("controller-a", METALLB)], "migration is not finished: MetalLB still runs on n1", ["make"]),
+        ([speakers(), pod("speaker-b", OURS, on="n2")], "rollback is not finished: metallb-py still runs on n2", []),
+        ([speakers(), role("speaker")], "rollback is not finished: metallb-py's permissions are left", []),
     ],
 )
-def test_a_migration_that_has_begun_is_not_ready(waiting, state, first_command):
-    migration = planned(speakers(OURS), pod("speaker-a", OURS, waiting=waiting), pod("speaker-b", METALLB, on="n2"))
+def test_a_migration_that_has_begun_in_either_direction_is_not_ready(objects, message, first_commands):
+    migration = planned(*objects)
     (step,) = migration.steps
     assert step.section is Section.PREREQUISITE
-    assert re.search(f"{state}: .*MetalLB still runs on n2", step.problem.message)
-    assert migration.unfinished.block(["make", "deploy"], [], {}).commands[0].startswith(first_command)
+    assert message in step.problem.message
+    assert migration.progress.block(["make"], [], {}).commands[:1] == first_commands
+
+
+def test_the_last_step_deletes_metallbs_role_only_when_its_pods_are_gone():
+    def commands(*pods):
+        return " ".join(planned(speakers(OURS), *pods).progress.block([], [], {}).commands)
+
+    assert "role/pod-lister" in commands()
+    assert "role/pod-lister" not in commands(pod("speaker-b", METALLB))
+
+
+def test_the_rollback_of_paused_speakers_leaves_them_their_role():
+    paused = speakers(OURS)
+    paused["spec"]["updateStrategy"] = {"type": "OnDelete"}
+    assert "role/speaker" not in " ".join(applied.rollback(paused, Platform(), {}))
 
 
 def test_a_migration_that_has_ended_has_no_steps():
-    evicted = pod("controller-a", METALLB) | {"status": {"phase": "Failed"}}
+    evicted = pod("controller-a", METALLB, phase="Failed")
     assert planned(speakers(OURS), pod("speaker-a", OURS), evicted).steps == []
 
 
-def test_a_missing_image_is_a_stalled_migration_only_where_metallb_ran():
-    objects = [speakers(OURS), pod("speaker-a", OURS, waiting="ErrImagePull")]
-    assert not planned(*objects).unfinished
-    assert planned(*objects, resource("rbac.authorization.k8s.io/v1", "Role", "pod-lister")).unfinished
+def test_a_pending_pod_is_an_unfinished_migration_only_where_metallb_ran():
+    objects = [speakers(OURS), pod("speaker-a", OURS, phase="Pending")]
+    assert planned(*objects).progress.stage is Stage.SWITCHED
+    assert planned(*objects, role("pod-lister")).progress.stage is Stage.SWITCHING
+
+
+@pytest.mark.parametrize(("finalizers", "is_managed"), [({}, False), ({"finalizers": ["on-helm-chart-remove"]}, True)])
+def test_a_helm_chart_is_disowned_only_without_its_finalizer(finalizers, is_managed):
+    helm_chart = resource("helm.cattle.io/v1", "HelmChart", "metallb")
+    helm_chart["metadata"] |= {"annotations": {manager.UNMANAGED: "true"}} | finalizers
+    release = Release(Document("", {}), Tool.HELM, "metallb", "metallb-system")
+    assert bool(manager.helm_chart_of(release, [helm_chart])) == is_managed
 
 
 def test_helm_charts_that_may_not_be_listed_leave_the_manager_unknown():
@@ -126,15 +155,9 @@ def test_helm_charts_that_may_not_be_listed_leave_the_manager_unknown():
 
 
 def test_the_rollback_deletes_every_further_binding_of_the_shared_service_accounts():
-    deleted = " ".join(applied.rollback(speakers(), Platform(), {})).replace("rolebinding/", "").split()
+    deleted = re.split("[ /]", " ".join(applied.rollback(speakers(), Platform(), {})))
     restored = {document["metadata"]["name"] for document in yaml.safe_load_all(manifest(METALLB)) if "roleRef" in document}
     files = [*ROOT.glob("manifests/base/*.yaml"), *ROOT.glob("manifests/components/*/*.yaml")]
     for document in (document for file in files for document in yaml.safe_load_all(file.read_text())):
         if {"controller", "speaker"} & {subject["name"] for subject in document.get("subjects", ())}:
             assert document["metadata"]["name"] in {*deleted, *restored}
-
-
-def test_the_manual_has_the_printed_rollback():
-    printed = "\n".join(applied.rollback(speakers(), Platform(), {})).replace("rollback-.yaml", "rollback.yaml")
-    section = (ROOT / "docs/how-to/migrate-from-metallb.md").read_text().partition("\n### Rollback")[2].partition("\n#")[0]
-    assert re.findall(r"(?m)^    (.*)", section) == printed.splitlines()

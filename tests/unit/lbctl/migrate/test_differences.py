@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 import pytest
 
 from config.model import EXCLUDE_LABEL
-from config.rules import ROUTE_FAILOVER
 from lbctl.documents import Document
 from lbctl.migrate.differences import DIFFERENCES
 from lbctl.migrate.installed import parse_version
@@ -47,8 +46,7 @@ def service(annotations: Object, ip: str = "203.0.113.1", zone: str = "lan", **s
 
 def sections(*objects: Object, **stated: Any) -> dict[str, Section]:
     found = plan([Document("", value) for value in (POOL, *objects)], everything=False, stated=Stated(**stated))
-    differences = [step for step in found.steps if ROUTE_FAILOVER not in step.problem.remedy]
-    return {step.name: step.section for step in differences}
+    return {step.name: step.section for step in found.steps}
 
 
 POOL = custom("IPAddressPool", addresses=["203.0.113.0/28", "2001:db8:113::/124"])

@@ -12,7 +12,6 @@ import pytest
 from lbctl.__main__ import main
 from lbctl.migrate.frr_k8s import EACH_NODE
 from tests.support.lbctl.gitops import argo, flux, resource
-from tools.release.product import ROOT
 
 Object = dict[str, Any]
 SESSION = {"myASN": 64512, "peerASN": 64513, "peerAddress": "198.51.100.1"}
@@ -79,25 +78,15 @@ def test_helm_runs_after_the_old_pods_have_lost_their_daemon_set(planner: Planne
         assert all("context=edge" in line for line in lines if not line.startswith("#"))
 
 
-def test_pasting_the_upgrade_does_not_run_the_rollback(planner: Planner) -> None:
-    upgrade, _, rollback = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("  # Rollback: ")
-    assert "\n  helm upgrade lb " in upgrade
-    assert "helm rollback lb " in rollback
-    assert all(line.startswith("  #") for line in rollback.splitlines()[1:])
-
-
-def test_helm_runs_only_if_the_steps_before_it_have_succeeded(planner: Planner) -> None:
-    before_helm, _, rest = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  helm upgrade ")
-    delivery, orphaning = before_helm.splitlines()[-2:]
-    assert re.fullmatch(r"  make deploy .* &&", delivery)
-    assert orphaning.endswith("--cascade=orphan &&")
-    assert all(line.startswith("  #") for line in rest.splitlines()[1:])
-
-
-def test_the_other_forms_replace_one_step_and_come_before_it(planner: Planner) -> None:
-    before_steps, _, steps = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("\n  kubectl ")
-    assert "strict network, replace the helm upgrade below with: " in before_steps
-    assert steps.count("helm upgrade") == 1
+def test_each_block_is_chained_and_ends_where_the_user_must_act(planner: Planner) -> None:
+    text = planner.text(speakers("frr-k8s", by_helm=True), PEER).partition("To roll back:")[2]
+    blocks = [block.splitlines() for block in re.findall(r"(?m)(?:^  .*\n)+", text)]
+    for *chained, last in blocks:
+        assert all(line.endswith(" &&") for line in chained)
+        assert not last.endswith("&&")
+    (upgrade,) = (block for block in blocks if "helm upgrade" in block[-1])
+    assert [line.split()[0] for line in upgrade] == ["make", "kubectl", "helm"]
+    assert "#" not in text
 
 
 def test_an_external_frr_k8s_loses_only_the_generated_configuration(planner: Planner) -> None:
@@ -139,22 +128,6 @@ def test_a_bfdd_that_stays_is_named(planner: Planner, objects: list[Object], sec
 )
 def test_only_the_crds_of_a_bundled_frr_k8s_are_to_be_deleted(planner: Planner, installed: Object, sections: list[str]) -> None:
     assert planner.sections("kubectl delete crd", installed) == sections
-
-
-def test_the_sidecars_config_map_stays_without_helm(planner: Planner) -> None:
-    startup = resource("v1", "ConfigMap", "frr-startup")
-    assert planner.sections("no longer read", speakers("frr"), startup) == ["after"]
-    assert planner.sections("no longer read", speakers("frr", by_helm=True), startup) == []
-
-
-def test_the_manual_has_the_printed_commands(planner: Planner) -> None:
-    (upgrade,) = planner.data(release(), PEER)["upgrades"]
-    printed = "\n".join(upgrade["steps"] + upgrade["rollback_steps"])
-    printed = printed.replace("app.kubernetes.io/instance=lb,", "").replace("instance=lb", "instance=metallb")
-    page = (ROOT / "docs/how-to/migrate-from-frr-k8s.md").read_text()
-    commands = re.findall(r"(?m)^    (kubectl .*)", page)
-    pod = re.search(r"POD=(.*)", page)[1]
-    assert [command.replace("$POD", pod) for command in commands] == re.findall(r"(?m)^kubectl .*", printed)
 
 
 def test_a_namespace_from_a_file_is_quoted_in_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -74,22 +74,39 @@ def test_accept_clears_only_named_prerequisites(name: str, status: int, capsys: 
     assert len(after["steps"]) == len(before["steps"])
 
 
-def helm_options(text: str) -> set[str]:
-    """The long flags and the names of the values, except for what tells an install from an upgrade."""
-    return set(re.findall(r"--set [\w.]+|--[\w-]+", text)) - {"--install", "--reuse-values", "--namespace"}
-
-
-def test_helm_flags_match_the_manual(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_values_file_gives_the_version_and_the_bgp_mode(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     values = tmp_path / "values.yaml"
     values.write_text("speaker: {logLevel: info}")
-    arguments = ["--metallb-version=0.14.9", "-o", "json"]
-    assert main(["migrate", "plan", str(values), *arguments]) == 0
-    found = json.loads(capsys.readouterr().out)
-    assert found["metallb"] == [{"object": "Helm release metallb", "version": "0.14.9", "bgp_mode": "frr"}]
-    (upgrade,) = found["upgrades"]
-    command = helm_options(" ".join(upgrade["command"]))
-    guide = re.search(r"(?m)^ +helm upgrade .*", (ROOT / "docs/how-to/migrate-from-metallb.md").read_text())[0]
-    assert command == helm_options(guide)
+    assert main(["migrate", "plan", str(values), "--metallb-version=0.14.9", "-o", "json"]) == 0
+    compared = json.loads(capsys.readouterr().out)["metallb"]
+    assert compared == [{"object": "Helm release metallb", "version": "0.14.9", "bgp_mode": "frr"}]
+
+
+def test_no_upgrade_is_printed_that_would_delete_a_pool(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    pool = resource("metallb.io/v1beta1", "IPAddressPool", "lan", spec={"addresses": ["192.0.2.0/28"]})
+    values = tmp_path / "values.yaml"
+    values.write_text(json.dumps({"speaker": {"logLevel": "info"}, "extraObjects": [pool]}))
+    command = ["migrate", "plan", str(values), "--metallb-version=0.16.2"]
+    assert main(command) == 1
+    assert "helm upgrade" not in capsys.readouterr().out
+    main([*command, "--accept=extra-resources"])
+    assert "helm upgrade" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("name", ["metallb-py:v0.14.0", "example.org:5000/metallb-py:v1", "example.org/metallb-py@sha256:0a"])
+def test_an_image_repository_has_no_tag(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    command = ["migrate", "plan", str(FILES[NAMES.index("flux")]), "--image-repository"]
+    main([*command, "example.org:5000/lb/metallb-py"])
+    assert "image.repository: example.org:5000/lb/metallb-py\n" in capsys.readouterr().out
+    with pytest.raises(SystemExit):
+        main([*command, name])
+    assert "without a tag" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("page", ["docs/how-to/migrate-from-metallb.md", "docs/how-to/migrate-from-frr-k8s.md"])
+def test_the_guides_have_no_copy_of_the_plans_commands(page: str) -> None:
+    copies = r"(?m)^ *(?:\$ )?(?:helm (?:upgrade|rollback)|kubectl .*\b(?:apply|delete)|lbctl migrate save) .*"
+    assert re.findall(copies, (ROOT / page).read_text()) == []
 
 
 def test_excluded_interfaces_match_the_chart() -> None:

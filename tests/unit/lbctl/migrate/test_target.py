@@ -12,6 +12,7 @@ from lbctl.documents import Document
 from lbctl.gitops.releases import Release, Tool
 from lbctl.migrate import helm
 from lbctl.migrate.plan import plan
+from tests.support.installs.switching import block_in
 from tests.support.lbctl.gitops import resource
 
 Object = dict[str, Any]
@@ -25,10 +26,14 @@ def node(name: str, kubelet: str = "v1.31.4+k3s1", system: str = "linux") -> Obj
     return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": {"nodeInfo": info}}
 
 
-def upgrade(values: Object, *nodes: Object, subchart: str = "", repository: str = "", **connection: str) -> helm.Upgrade:
+def upgrade(
+    values: Object, *nodes: Object, subchart: str = "", repository: str = "", strict: bool = False, **connection: str
+) -> helm.Upgrade:
     release = Release(Document("", {}), Tool.HELM, "lb", "edge", "metallb", subchart=subchart, values=values)
     flags = {f"--{flag}": value for flag, value in connection.items()}
-    return helm.upgrade(release, namespace="edge", repository=repository, switches=[], connection=flags, nodes=nodes)
+    return helm.upgrade(
+        release, namespace="edge", repository=repository, switches=[], connection=flags, nodes=nodes, strict=strict
+    )
 
 
 def settings(command: list[str]) -> list[str]:
@@ -37,15 +42,12 @@ def settings(command: list[str]) -> list[str]:
 
 def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommended_install() -> None:
     planned = upgrade({}, node("n1", "v1.29.9"), node("n2", "v1.30.0"))
-    _, *lines = planned.lines()
-    delivery, runnable = (line for line in lines if not line.startswith("#"))
-    assert delivery == "make deploy IMAGE_ONLY=1 'NODES=n1 n2' &&"
+    text = "\n".join(planned.block().lines()) + "\n"
+    delivery, runnable = block_in(text).splitlines()
+    assert delivery == "  make deploy IMAGE_ONLY=1 'NODES=n1 n2' &&"
     assert settings(shlex.split(runnable)) == [RECOMMENDED]
-    before_it = " ".join(lines[: lines.index(runnable)])
-    assert "NET_ADMIN" in before_it
-    assert "foreign source IP" in before_it
-    assert settings(planned.strict_command) == [RECOMMENDED, STRICT]
-    assert settings(planned.basic_command) == []
+    assert "NET_ADMIN" in text
+    assert "foreign source IP" in text
 
 
 @pytest.mark.parametrize(
@@ -60,25 +62,43 @@ def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommende
 def test_the_plan_says_why_it_gives_only_the_basic_install(values: Object, kubelet: str, reason: str) -> None:
     planned = upgrade(values, node("n1", kubelet))
     assert settings(planned.command) == []
-    assert settings(planned.strict_command) == [STRICT]
-    assert not planned.basic_command
+    assert settings(upgrade(values, node("n1", kubelet), strict=True).command) == [STRICT]
     assert any("basic install" in note and reason in note for note in planned.notes)
 
 
 def test_the_basic_install_overrides_a_reused_value() -> None:
     prepared = {"recommended": {"enabled": True}}
-    assert settings(upgrade(prepared, node("n1")).basic_command) == ["recommended.enabled=false"]
     assert settings(upgrade(prepared, node("n1", "v1.29.4")).command) == ["recommended.enabled=false"]
 
 
 def test_values_for_a_strict_network_get_no_warning() -> None:
     planned = upgrade({"strictNetwork": {"enabled": True}})
-    assert not planned.strict_command
     assert "WARNING" not in " ".join(planned.notes)
 
 
 def test_every_form_has_the_key_of_a_subchart() -> None:
-    assert settings(upgrade({}, subchart="lb").strict_command) == [f"lb.{RECOMMENDED}", f"lb.{STRICT}"]
+    assert settings(upgrade({}, subchart="lb", strict=True).command) == [f"lb.{STRICT}", f"lb.{RECOMMENDED}"]
+
+
+def test_the_advice_for_argo_cd_has_the_key_of_a_subchart() -> None:
+    release = Release(Document("", {}), Tool.HELM, subchart="lb")
+    planned = helm.upgrade(release, namespace="edge", repository="", switches=[], connection={})
+    assert "add the value lb.naming: metallb" in " ".join(planned.notes)
+
+
+def test_a_rollback_never_lacks_its_revision() -> None:
+    assert upgrade({}).rollback[:4] == ["helm", "rollback", "lb", "REVISION"]
+
+
+def test_later_plans_have_the_rollback_of_frr_k8s_and_none_of_a_parent_chart() -> None:
+    revision = Release(Document("", {}), Tool.HELM, "lb", "edge", "metallb", "0.16.1", revision=3)
+    rollback = "helm rollback lb 3 --namespace edge"
+    assert helm.way_back(revision, [], {}) == [rollback]
+    node_by_node = helm.way_back(revision, [{"kind": "BGPPeer"}], {})
+    assert node_by_node[0].endswith("component=speaker --cascade=orphan")
+    assert rollback in node_by_node
+    revision.subchart = "metallb"
+    assert not helm.way_back(revision, [], {})
 
 
 def test_without_a_registry_the_image_goes_to_the_linux_nodes_of_the_same_context() -> None:

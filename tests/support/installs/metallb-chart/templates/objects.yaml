@@ -25,6 +25,11 @@ spec:
     metadata: {labels: {{ toJson $labels }}}
     spec:
       serviceAccountName: metallb-{{ $component }}
+      {{- if eq $component "speaker" }}
+      tolerations: [{key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}]
+      {{- else if $.Values.controller.tolerations }}
+      tolerations: {{ toJson $.Values.controller.tolerations }}
+      {{- end }}
       containers:
       - name: {{ $component }}
         image: {{ $.Values.standInImage }}
