@@ -82,13 +82,18 @@ class GatewayRequests:
     def services_of(self, gateway: str) -> list[Service]:
         """Return the load balancers of a Gateway, the one that requests its addresses first.
 
-        A Service outside the Gateway's namespace counts only in a namespace that the administrator allows.
+        A Service outside the Gateway's namespace counts only in a namespace that the administrator allows. If the Gateway has
+        no other, one that already holds its IPs counts too: that gains it no IP, but retains them for its
+        recreation.
         """
         requester, _ = self._requests.get(gateway, NO_REQUEST)
+        view = self.store.get(ObjectKey(gateway))
         namespaces = self._namespaces(gateway)
         labelled = [self._services[key] for key in self._by_gateway.get(gateway, ())]
         load_balancers = [service for service in labelled if service.load_balancer]
         trusted = [service for service in load_balancers if service.namespace in namespaces]
+        if not trusted and view is not None and view.wanted:
+            trusted = [service for service in load_balancers if set(view.wanted) == set(service.recorded.addresses)]
         return sorted(trusted, key=lambda service: (service.key != requester, service.age))
 
     def with_reservations(self, config: Config, quotas: Mapping[str, int]) -> Config:

@@ -218,9 +218,11 @@ def test_new_leader_resyncs_all_gateways() -> None:
 
 @pytest.mark.parametrize(
     ("namespace", "holds", "counts"),
-    [("tenant", "", False), ("tenant", "192.0.2.9", False), ("envoy-gateway-system", "", True)],
+    [("tenant", "", False), ("tenant", "192.0.2.1", False), ("tenant", "192.0.2.9", True), ("envoy-gateway-system", "", True)],
 )
-def test_a_service_in_another_namespace_counts_only_if_allowed(namespace: str, holds: str, *, counts: bool) -> None:
+def test_a_service_in_another_namespace_counts_if_allowed_or_if_it_has_the_ip(
+    namespace: str, holds: str, *, counts: bool
+) -> None:
     harness, foreign = Harness(a_gateway("192.0.2.9")), of(WEB, a_service(namespace=namespace, holds=holds))
     harness.put(foreign)
     assert bool(harness.requests.with_request(foreign).wanted_addresses) is counts
