@@ -340,6 +340,11 @@ class Ledger:
         shareable.search_from[sharing] = len(shareable.positions)
         return None
 
+    def lowest_shareable(self, pool: PoolName, version: int, sharing: Sharing) -> IPAddress | None:
+        """Return the pool's first IP that this Service can share."""
+        position = self._first_shareable(pool, version, sharing)
+        return None if position is None else _address(version, position.number)
+
     def lowest_shareable_in_namespace(
         self,
         namespace: str,

@@ -67,6 +67,21 @@ def test_services_that_shared_an_ip_both_get_it_back():
     assert site.put(sharers[1]) == {"b": "10.0.0.1", "tcp": "10.0.0.2", "udp": "10.0.0.2"}
 
 
+def test_services_that_are_recreated_with_a_sharing_key_share_an_ip():
+    site = site_without("a", "b")
+    site.put(a_service("b", uid="new", sharing_key="k", ports="TCP/53"))
+    assert site.put(a_service("a", uid="new", sharing_key="k", ports="UDP/53")) == {"a": "10.0.0.1", "b": "10.0.0.1"}
+
+
+def test_a_recreated_service_rejoins_the_ip_that_it_shared():
+    site = Site()
+    site.pools(lan="10.0.0.0/30")
+    site.put(a_service("a", sharing_key="k"), a_service("b", sharing_key="k"))
+    site.put(a_service("dns", sharing_key="k", ports="UDP/53", wants="10.0.0.1"))
+    site.delete("dns")
+    assert site.put(a_service("dns", uid="new", sharing_key="k", ports="UDP/53"))["dns"] == "10.0.0.1"
+
+
 def test_sharing_comes_before_the_ip_of_a_deleted_service():
     site = site_without("a", ranges="10.0.0.0-10.0.0.2")
     site.put(a_service("tcp", sharing_key="k"))
