@@ -22,8 +22,11 @@ from controller.gateways.ownership import SERVICE_NAMESPACES
 from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.store import Store
 
-RETENTION_S: Final = 3600.0
-"""The retention period after the Service is deleted. It is renewed while the Gateway requests the IPs."""
+RETENTION_S: Final = 60.0
+"""The retention period after the Service is deleted. It is renewed while the Gateway requests the IPs.
+
+It is short, because a Gateway that moves to another namespace waits for its end.
+"""
 
 Request = tuple[ServiceKey, tuple[IPAddress, ...]]
 """A Service, and the IPs that it requests on behalf of its Gateway."""

@@ -17,6 +17,7 @@ from controller.gateways.ownership import gateway_of
 from controller.gateways.requested_ips import RETENTION_S, GatewayRequests
 from metallb_py.kube.objects import ObjectKey, ObjectMeta, OwnerReference
 from tests.support.builders import a_config, a_pool, a_service, addresses
+from tests.support.controller.planners import Site
 
 WEB = "default/web"
 
@@ -244,3 +245,15 @@ def test_gateways_reserve_ips_only_within_their_quota_and_their_pools() -> None:
 
     assert reserved() == ["192.0.2.1", "192.0.2.2"]
     assert reserved(default=1) == ["192.0.2.1"]
+
+
+def test_a_gateways_ip_can_move_to_another_namespace_after_a_minute() -> None:
+    site = Site()
+    site.pools(lan="192.0.2.0/28")
+    harness = Harness(a_gateway("192.0.2.9"))
+    service = of(WEB, a_service())
+    harness.put(service)
+    assert site.put(harness.requests.with_request(service)) == {"web": "192.0.2.9"}
+    site.delete("web")
+    site.now += 60
+    assert site.put(a_service("moved", namespace="infra", wants="192.0.2.9")) == {"moved": "192.0.2.9"}
