@@ -22,6 +22,8 @@ __all__ = ["Condition", "LabelSelector", "ObjectMeta", "OwnerReference"]
 ObjectKey = NewType("ObjectKey", str)
 """namespace/name, or only the name for kinds that have no namespace."""
 
+APP_LABELS = ("app.kubernetes.io/name", "app")
+"""The labels that name an application."""
 SERVICE_NAME_LABEL = "kubernetes.io/service-name"
 """Label of an EndpointSlice: the Service it belongs to."""
 

@@ -178,8 +178,9 @@ class PodIpPlanner:
             if service is not None and service.spec.session_affinity == "ClientIP":
                 return f"Service {key} has sessionAffinity"
         nature = self.workloads.nature(services, candidate.name)
-        if nature is Nature.STATELESS:
-            return ""
-        if nature is Nature.HAS_CLAIM and candidate.opted_in:  # A Service's annotation asks for fast failover.
-            return ""
-        return _WHY_NOT_REPLACEABLE[nature]
+        claim_is_waived = nature is Nature.HAS_CLAIM and candidate.opted_in  # A Service's annotation asks for fast failover.
+        if nature is not Nature.STATELESS and not claim_is_waived:
+            return _WHY_NOT_REPLACEABLE[nature]
+        if not self.workloads.has_owner(services, candidate.name):
+            return "it belongs to no workload, such as a Deployment"
+        return ""

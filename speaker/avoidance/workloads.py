@@ -130,6 +130,10 @@ class Workloads:
         """Return whether a Pod is known to have no state. Unlike for nature(), it may use the host network."""
         return self._samples.find_in_any(services, pod).is_stateless
 
+    def has_owner(self, services: Iterable[ServiceKey], pod: str) -> bool:
+        """Return whether a controller has made a Pod. Only then are Pods with similar names its replicas."""
+        return self._samples.find_in_any(services, pod).has_owner
+
     def pods_read(self, service: ServiceKey) -> frozenset[str]:
         """Return the names of the Pods that were read as samples of a Service's workloads."""
         return self._samples.pods_read(service)

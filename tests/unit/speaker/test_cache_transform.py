@@ -39,7 +39,7 @@ SERVICE = {
         "type": "LoadBalancer",
         "externalTrafficPolicy": "Local",
         "clusterIP": "10.96.0.1",
-        "selector": {"app": LONG},
+        "selector": {"app": "web", "other": LONG},
         "ports": [{"name": "http", "port": 80, "nodePort": 30080, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}],
     },
     "status": {
