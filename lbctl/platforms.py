@@ -125,7 +125,7 @@ def judge(nodes: Sequence[Object | Node], pods: PodImages | None) -> Platform:
     versions: list[Version | None] = []
     for name, images in pods or ():
         daemon_set, _, _ = name.rpartition("-")
-        if name.startswith("kube-proxy-"):  # A static Pod's name ends with that of its node.
+        if name.startswith(("kube-proxy-", "openshift-kube-proxy-")):  # A static Pod's name ends with that of its node.
             has_kube_proxy = True
         elif daemon_set in _AGENTS:
             cni = _AGENTS[daemon_set]

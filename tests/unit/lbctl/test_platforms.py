@@ -27,6 +27,7 @@ def node(kubelet="v1.34.1", labels=None, k3s_arguments=None):
     [
         (node(), ["kube-flannel-ds-x7k2p"], False),
         (node(), ["calico-node-x7k2p", "kube-proxy-b4n8c"], False),
+        (node(), ["calico-node-x7k2p", "openshift-kube-proxy-b4n8c"], False),
         (node(), ["calico-node-x7k2p"], True),
         (node(), ["calico-node-x7k2p", "pushprox-kube-proxy-client-b4n8c"], True),
         (node(), ["kube-router-x7k2p"], True),
