@@ -49,7 +49,7 @@ def _causes(forecast: Forecast) -> Iterator[Cause]:
 
 def _assumptions(forecast: Forecast) -> list[str]:
     of_causes = [cause.unchecked for cause in _causes(forecast) if cause.unchecked]
-    return list(dict.fromkeys((*forecast.gaps, *of_causes)))
+    return list(dict.fromkeys((*forecast.gaps, *forecast.assumptions, *of_causes)))
 
 
 def unchecked(forecast: Forecast) -> list[str]:

@@ -18,7 +18,7 @@ from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.switch import metallb_hold_time_s, recommended_features
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
 from lbctl.analysis.planners.bgp_routes import errors
-from lbctl.analysis.planners.prediction import ElectionSimulator, compiled
+from lbctl.analysis.planners.prediction import ElectionSimulator, compiled, planner_of
 from lbctl.applications import Applications
 from lbctl.facts.model import Facts
 
@@ -144,6 +144,8 @@ class Forecast:
     rows: tuple[Row, ...]
     gaps: tuple[str, ...]
     runs_metallb: bool = False
+    assumptions: tuple[str, ...] = ()
+    """Unlike `gaps`, they are normal for a healthy site."""
 
     def worst_nodes(self, row: Row) -> str:
         """Return a row's nodes in few characters."""
@@ -213,12 +215,14 @@ def forecast(
     nodes = site.nodes if node is None else [NodeName(node)]
     gaps = (*site.features.unverified, *_gaps(facts, applications))
     hold_time_s = metallb_hold_time_s(facts) if facts.runs_metallb else None
-    rows = _rows(site, Takeovers(facts, site.world, hold_time_s), paths, nodes, on_node)
+    takeovers = Takeovers(facts, site.world, hold_time_s)
+    assumptions = tuple(_assumptions(facts, takeovers))
+    rows = _rows(site, takeovers, paths, nodes, on_node)
     if facts.runs_metallb:
         site.features = recommended_features(facts, pods.values())
         for subject, switched in _rows(site, Takeovers(facts, site.world), paths, nodes, on_node).items():
             rows[subject].switched = switched
-    return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps, facts.runs_metallb)
+    return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps, facts.runs_metallb, assumptions)
 
 
 def _rows(
@@ -263,6 +267,13 @@ def _loss(lost: NodeLoss, causes: Iterable[Cause], entries: Iterable[ServiceKey]
     longest_first = sorted(dict.fromkeys(causes), key=lambda cause: cause.rank, reverse=True)
     successors = (lost.successors[key] for key in entries if key in lost.successors)
     return Loss(lost.node, tuple(longest_first), next(successors, None))
+
+
+def _assumptions(facts: Facts, takeovers: Takeovers) -> Iterator[str]:
+    planner = planner_of(facts)
+    knows_subnets = planner is not None and planner.nodes.networks_complete and planner.nodes.networks
+    if not knows_subnets and any(announcers.layer2 for announcers in takeovers.now.values()):
+        yield "whether layer 2 IPs are in the nodes' subnets; one that is routed to a single node cannot fail over"
 
 
 def _gaps(facts: Facts, applications: Applications) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from itertools import count
 
+from config.networks import NETWORKS
 from lbctl.analysis.outages.forecast import forecast
 from lbctl.applications import Applications
 from lbctl.facts.workloads import CSI_DRIVERS, DEPLOYMENTS, PERSISTENT_VOLUMES, PODS, TEMPLATE_HASH
@@ -15,6 +16,11 @@ from tests.support.lbctl.statuses import IDLE_SPEAKER, STEERING
 
 RECOMMENDED = ("--fast-failover", "--fast-failover-scope=All", "--traffic-steering")
 CLAIM = {"volumes": [{"persistentVolumeClaim": {}}]}
+
+
+def _state(node):
+    metadata = {"labels": {"metallb.io/node-name": node}, "annotations": {NETWORKS: '{"eth0": ["10.1.0.0/16"]}'}}
+    return an_object("ConfigurationState", f"speaker-{node}", metadata=metadata)
 
 
 class SiteBuilder:
@@ -35,7 +41,7 @@ class SiteBuilder:
         ]
         for node in self.nodes:
             labels = {CONTROL_PLANE_LABEL: ""} if node in control_plane else {}
-            self._documents += [a_node(node, **labels), a_pod("speaker", node, arguments=flags)]
+            self._documents += [a_node(node, **labels), a_pod("speaker", node, arguments=flags), _state(node)]
         self._pods = []
         self._ingresses = []
         self._numbers = count(1)
@@ -101,6 +107,7 @@ class SiteBuilder:
     def use_metallb(self, image="quay.io/metallb/{}:v0.15.2", **variables):
         """Replace the daemons by MetalLB's."""
         self.statuses = {}
+        self._documents = [document for document in self._documents if document["kind"] != "ConfigurationState"]
         for pod in self.find("Pod"):
             (container,) = pod["spec"]["containers"]
             container["image"] = image.format(container["name"])
