@@ -24,11 +24,6 @@ from lbctl.facts.model import Facts
 from lbctl.output.shell import shell_text
 from metallb_py.kube.objects import Service
 
-ANOTHER_NODE_ANSWERS: Final = (
-    "Only nodes answer, so leave the pool as it is. Either the speakers do not hear each other (LB041), kube-proxy lacks "
-    "strictARP (LB060), or the IP is configured on a node (LB091)."
-)
-"""The remedy of LB071 if no foreign host is involved."""
 _DAEMON_MISSING: Final = frozenset({"LB033", "LB050", "LB054"})
 _SECOND_HOLDER: Final = frozenset({"LB020", "LB071", "LB091"})
 _KEEP_API_SERVERS_IP: Final = (

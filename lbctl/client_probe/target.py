@@ -15,6 +15,7 @@ from lbctl.analysis.explain.service_causes import SHOWN_MAX
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, node_paths
 from lbctl.analysis.services import endpoints, network_policies, pod_ports, reachability
+from lbctl.analysis.wrong_host import Hosts
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Service, ServicePort
 
@@ -44,24 +45,19 @@ class Port:
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class Target(Hosts):
     """An IP, and what the cluster says about it. Without access to the cluster, only `address` is set."""
 
-    address: IPAddress
     services: tuple[str, ...] = ()
     ports: Mapping[int, Port] = field(default_factory=dict)
     """The TCP ports."""
     udp_ports: Mapping[int, Port] = field(default_factory=dict)
     other_ports: tuple[str, ...] = ()
     """The SCTP ports."""
-    owner: str | None = None
-    """The node that announces it over layer 2."""
     routers: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """The nodes that advertise it to each BGPPeer."""
     node_subnets: tuple[str, ...] = ()
-    nodes_by_mac: Mapping[str, str] = field(default_factory=dict)
     nodes_by_ip: Mapping[str, str] = field(default_factory=dict)
-    all_macs_known: bool = False
     unused: bool = False
     """Whether it is known that no Service has the IP."""
     only_local: bool = False
@@ -71,6 +67,7 @@ class Target:
     """With `findings`, what `lbctl explain` reports for its Services."""
     suspects: Callable[[IPAddress], Sequence[Finding]] = lambda _: ()
     """Returns the nodes' routes and bridges that may lose the packets of one client."""
+    fitted: Callable[[Finding], Finding] = lambda finding: finding
 
     @property
     def knows_ports(self) -> bool:
@@ -98,13 +95,8 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
         view = facts.service(explanation.service)
         if view is not None and view.spec.ports:
             ports += [(view, port) for port in view.spec.ports]
-    by_mac = {mac: node for node in facts.speakers for mac in interfaces.macs(node, facts)}
-    node_names = set()
-    by_ip = {}
-    for node in facts.nodes or ():
-        node_names.add(node.metadata.name)
-        for entry in node.status.addresses or ():
-            by_ip[entry.address] = node.metadata.name
+    by_mac = interfaces.nodes_by_mac(facts)
+    node_names = {node.metadata.name for node in facts.nodes or ()}
     findings = [finding for explanation in explained for finding in explanation.findings]
     warnings = [warning for explanation in explained for warning in explanation.warnings]
     siblings = {ip for explanation in explained for ip in explanation.addresses} - {str(address)}
@@ -145,11 +137,12 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
         routers=routers,
         node_subnets=tuple(map(str, reachability.subnets(facts))),
         nodes_by_mac=by_mac,
-        nodes_by_ip=by_ip,
+        nodes_by_ip=facts.nodes_by_ip,
         all_macs_known=bool(node_names) and node_names <= set(by_mac.values()),
         unused=facts.has_all_services and not explained,
         only_local=any(view.spec.external_traffic_policy == "Local" for view, _ in ports),
         findings=tuple(filter(applies, findings)),
         warnings=tuple(filter(applies, warnings)),
         suspects=suspects,
+        fitted=lambda finding: fitted(finding, facts),
     )

@@ -5,12 +5,11 @@ The steps follow a packet: the route, ARP or NDP, the neighbor cache, the ports.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from config.codes import Symptom
 from config.text import join_limited
-from lbctl.analysis.advice import ANOTHER_NODE_ANSWERS
 from lbctl.analysis.findings import Finding, by_severity
 from lbctl.client_probe import port_causes
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
@@ -41,7 +40,7 @@ def judge(seen: Observation, target: Target) -> Verdict:
         return Verdict("WARN", "this node's own connections time out, but a client's may work", (), warnings, skipped)
     passed = []
     if seen.replies:
-        passed.append(f"{who(seen.replies[0], target)} answers {seen.protocol}")
+        passed.append(f"{target.who(seen.replies[0])} answers {seen.protocol}")
     count = sum(len(outcomes) for outcomes in seen.ports.values())
     if count:
         ports = join_limited([str(port) for port in seen.ports], 5)
@@ -91,25 +90,11 @@ def after_move(first: Observation, seen: Observation, target: Target) -> Verdict
     return replace(verdict, status="WARN", warnings=(moved, *verdict.warnings))
 
 
-def who(mac: str, target: Target) -> str:
-    """Return whose MAC address this is, as far as the cluster tells."""
-    node = target.nodes_by_mac.get(mac)
-    if node is None:
-        kind = "a foreign" if target.all_macs_known else "an unidentified"
-        return f"{kind} host ({mac})"
-    role = "the announcing node" if node == target.owner else "node"
-    return f"{role} {node} ({mac})"
-
-
 def _on_node(seen: Observation, target: Target) -> bool:
     """Return whether this machine is a node. In IPVS mode, a node connects from the external IP itself."""
     if seen.route is None:
         return False
     return seen.route.source in target.nodes_by_ip or seen.route.interface == "kube-ipvs0"
-
-
-def _knows_owner(target: Target) -> bool:
-    return target.owner in target.nodes_by_mac.values()
 
 
 def _not_checked(seen: Observation, target: Target) -> Iterator[str]:
@@ -119,7 +104,7 @@ def _not_checked(seen: Observation, target: Target) -> Iterator[str]:
         yield "the network: this machine is a node, whose own connections go straight to the endpoints"
     elif seen.path is Path.LOCAL:
         yield "the network: this machine has the IP itself"
-    if seen.replies and not _knows_owner(target):
+    if seen.replies and not target.can_tell_owner(seen.replies):
         yield "whether the right node answers: no speaker that could be queried announces this IP"
     if untried := [str(number) for number in target.udp_ports if number not in seen.udp]:
         yield f"UDP port {join_limited(untried, 5)}: choose it with --port {untried[0]}/udp"
@@ -183,35 +168,18 @@ def _resolution(seen: Observation, target: Target) -> Iterator[Finding]:
     if nobody_answers and not _on_node(seen, target):
         yield from _nobody(seen, seen.route, target)
     elif seen.replies:
-        yield from _wrong_host(seen, target)
+        yield from _who_answers(seen.replies, seen, target)
 
 
-def _wrong_host(seen: Observation, target: Target) -> Iterator[Finding]:
-    replies = seen.replies or ()
-    hosts = {target.nodes_by_mac.get(mac, mac): who(mac, target) for mac in replies}  # A node's MAC addresses count once.
-    if len(hosts) > 1:
-        text = f"{len(hosts)} hosts answer {seen.protocol} for {seen.address}: {join_limited(list(hosts.values()), 4)}"
-        innocent = "If these are interfaces of one node, nothing is wrong."
-    elif _knows_owner(target) and target.owner not in hosts:
-        text = f"{min(hosts.values())} answers {seen.protocol} for {seen.address} instead of node {target.owner}"
-        innocent = (
-            f"If the nodes' own IPs have that MAC address in `ip neighbour` too, this is proxy {seen.protocol}, "
-            "as by a Wi-Fi repeater, and no conflict."
-        )
-    else:
-        failures = [finding for finding in target.causes_of(Symptom.UNRESOLVED) if finding in target.findings]
-        if failures and target.owner is None and str(seen.address) not in target.nodes_by_ip:
-            yield replace(failures[0], text=f"{failures[0].text}; {min(hosts.values())} answers {seen.protocol} for the IP")
+def _who_answers(macs: Sequence[str], seen: Observation, target: Target) -> Iterator[Finding]:
+    if finding := target.wrong_host(macs, connections_fail=bool(seen.outcomes - {Outcome.ACCEPTED})):
+        yield target.fitted(finding)
+        for cause in target.causes_of(Symptom.WRONG_HOST):
+            yield replace(cause, advisory=finding.advisory and cause not in target.findings)
         return
-    only_nodes = all(mac in target.nodes_by_mac for mac in replies)
-    finding = Finding("LB071", text, ANOTHER_NODE_ANSWERS if only_nodes else "")
-    known = target.causes_of(Symptom.WRONG_HOST)
-    no_known_node = hosts.keys().isdisjoint(target.nodes_by_mac.values())
-    no_reported_failure = set(known).isdisjoint(target.findings)
-    if no_known_node and no_reported_failure:
-        works = seen.outcomes <= {Outcome.ACCEPTED}
-        finding = replace(finding, advice=f"{innocent} Otherwise: {finding.remedy}", advisory=works)
-    yield from (replace(cause, advisory=finding.advisory) for cause in (finding, *known))
+    failures = [finding for finding in target.causes_of(Symptom.UNRESOLVED) if finding in target.findings]
+    if failures and target.owner is None and str(seen.address) not in target.nodes_by_ip:
+        yield replace(failures[0], text=f"{failures[0].text}; {target.who(macs[0])} answers {seen.protocol} for the IP")
 
 
 def _nobody(seen: Observation, route: Route, target: Target) -> Iterator[Finding]:
@@ -244,8 +212,8 @@ def _stale_entry(seen: Observation, target: Target) -> Iterator[Finding]:
         return
     mac = seen.neighbor.mac
     if seen.replies and mac not in seen.replies:
-        truth = f"{who(seen.replies[0], target)} answers {seen.protocol}"
-    elif seen.replies is None and _knows_owner(target) and target.nodes_by_mac.get(mac) != target.owner:
+        truth = f"{target.who(seen.replies[0])} answers {seen.protocol}"
+    elif seen.replies is None and target.can_tell_owner([mac]) and target.nodes_by_mac.get(mac) != target.owner:
         truth = f"node {target.owner} announces it; the entry is stale, or another host answers, as with proxy {seen.protocol}"
     else:
         return

@@ -27,7 +27,7 @@ from lbctl.client_probe import request_probe
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import observe
 from lbctl.client_probe.target import Port, Target, target
-from lbctl.client_probe.verdict import Verdict, after_move, judge, may_have_moved, who
+from lbctl.client_probe.verdict import Verdict, after_move, judge, may_have_moved
 from lbctl.commands.explain import namespace_of, service_key
 from lbctl.commands.who import look_up
 from lbctl.facts import environment, pod_ports
@@ -324,7 +324,7 @@ def _steps(seen: Observation, expected: Target) -> Iterator[tuple[str, str]]:
     for peer, nodes in expected.routers.items():
         yield "BGP", f"advertised to {peer} by {join_limited(nodes, 5)}"
     if seen.replies is not None:
-        hosts = [who(mac, expected) for mac in seen.replies]
+        hosts = [expected.who(mac) for mac in seen.replies]
         yield seen.protocol, f"answered by {' and '.join(hosts) or 'nobody'}"
     entry = seen.neighbor
     if entry is not None:

@@ -36,7 +36,7 @@ def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
     """Return what uses an IP. Pure."""
     pools = compiled(facts).config.pools
     pool = next((str(name) for name, candidate in pools.items() if address in candidate), None)
-    node = facts.node_with(str(address))
+    node = facts.nodes_by_ip.get(str(address))
     plan = facts.controller_plan
     retained = {} if plan is None else plan.kept_for_deleted
     kept_for = tuple(key for key, entry in retained.items() if str(address) in entry.addresses)

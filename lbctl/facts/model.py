@@ -332,12 +332,11 @@ class Facts:
     untried: Mapping[str, tuple[str, ...]] = field(default_factory=_empty)
     """By Service, why those connections do not cover all its IPs, TCP ports and endpoints."""
 
-    def node_with(self, address: str) -> str | None:
-        """Return the name of the Node that has an address."""
-        for node in self.nodes or ():
-            if any(entry.address == address for entry in node.status.addresses or ()):
-                return node.metadata.name
-        return None
+    @property
+    def nodes_by_ip(self) -> Mapping[str, str]:
+        """The name of the first Node that has each address."""
+        nodes = reversed(self.nodes or ())
+        return {entry.address: node.metadata.name for node in nodes for entry in node.status.addresses or ()}
 
     def reported_at(self, address: str) -> set[str]:
         """Return the Services that have an IP according to a daemon."""
@@ -512,6 +511,11 @@ def assigned_ips(service: objects.Service | None) -> tuple[IPAddress, ...]:
     """Return the IPs in a Service's status, which may also have host names; none for an unknown Service."""
     entries = () if service is None else service.status.load_balancer.ingress
     return node_addresses.read(("ExternalIP", entry.ip) for entry in entries or ())
+
+
+def shown_addresses(service: objects.Service) -> tuple[str, ...]:
+    """Return the IPs and host names in a Service's status."""
+    return tuple(entry.ip or entry.hostname for entry in service.status.load_balancer.ingress or ())
 
 
 def labels_of(views: Iterable[objects.View] | None) -> dict[str, dict[str, str]]:

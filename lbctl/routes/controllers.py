@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from controller.gateways.ownership import gateway_of
-from lbctl.facts.model import Facts, PodInfo
+from lbctl.facts.model import Facts, PodInfo, shown_addresses
 from lbctl.output.shell import pasteable
 from lbctl.routes import traefik
 from lbctl.routes.flags import common_flags, values_of
@@ -263,8 +263,7 @@ def tcp_ports(service: Service) -> set[int]:
 
 def external_addresses(service: Service) -> list[str]:
     """Return the IPs and host names at which clients reach a Service."""
-    assigned = [entry.ip or entry.hostname for entry in service.status.load_balancer.ingress or ()]
-    return [*assigned, *(service.spec.external_ips or ())]
+    return [*shown_addresses(service), *(service.spec.external_ips or ())]
 
 
 @lru_cache(maxsize=2)

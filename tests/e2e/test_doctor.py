@@ -219,7 +219,7 @@ FAULTS: dict[str, tuple[str, str, Fault]] = {
     ),
     "nobody advertises a pool": ("LB030", "another", with_objects(a_pool("198.51.100.0/28"))),
     "no Pod belongs to a Service": ("LB012", "another", with_objects(a_service(app="nobody"))),
-    "another machine has the address": ("LB071", "replies too", a_machine_with_the_address),
+    "another machine has the address": ("LB071", "2 hosts answer", a_machine_with_the_address),
     "a speaker sees another machine use the address": ("LB020", "foreign host", a_machine_that_uses_the_address),
     "nobody hears who has the address": ("LB070", "got no reply", a_switch_that_drops_arp),
     "nothing listens on the port": ("LB072", "port 81 refuses", with_objects(a_service(ports=[{"port": 81}]))),

@@ -13,6 +13,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from config.codes import CODES
+from config.model import IPAddress
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.findings import Finding, key_mismatches
 from lbctl.analysis.nodes import interfaces, node_addresses, routing
@@ -221,7 +222,7 @@ def _node_down(name: str, facts: Facts) -> Finding | None:
     if ready.status == "False" and name in facts.speakers:
         return None
     since = f" since {ready.last_transition_time}" if ready.last_transition_time else ""
-    for address in _internal_ips(node):
+    for address in node_addresses.ips_of(node, "InternalIP"):  # Nodes behind one NAT share their ExternalIP.
         if heirs := _ready_by_address(facts).get(address):
             return Finding("LB058", f"node {name} is NotReady{since}, and node {heirs[0]} now has its address {address}")
     why = ready.message or ready.reason or ready.status
@@ -245,18 +246,12 @@ def _nodes(facts: Facts) -> Mapping[str, Node]:
     return {node.metadata.name: node for node in nodes}
 
 
-def _internal_ips(node: Node) -> list[str]:
-    """Nodes behind one NAT share their ExternalIP."""
-    addresses = node.status.addresses or ()
-    return [entry.address for entry in addresses if entry.type == "InternalIP"]
-
-
 @lru_cache(maxsize=2)
-def _ready_by_address(facts: Facts) -> Mapping[str, list[str]]:
-    names: dict[str, list[str]] = {}
+def _ready_by_address(facts: Facts) -> Mapping[IPAddress, list[str]]:
+    names: dict[IPAddress, list[str]] = {}
     for node in facts.nodes or ():
         ready = condition(node, "Ready")
         if ready is not None and ready.status == "True":
-            for address in _internal_ips(node):
+            for address in node_addresses.ips_of(node, "InternalIP"):
                 names.setdefault(address, []).append(node.metadata.name)
     return names

@@ -12,10 +12,10 @@ from collections.abc import Iterator, Sequence
 
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
+from lbctl.analysis.services.announcements import condition
 from lbctl.facts.model import Daemon, Facts, Rollout, Transition, Workload
 from lbctl.facts.rollout import COMPONENTS
 from lbctl.output.shell import pasteable, shell_text
-from metallb_py.kube.objects import Node
 
 NODES_SHOWN = 3
 MINUTES_PER_POD = 2
@@ -68,12 +68,8 @@ def check(facts: Facts) -> list[Finding] | None:
 
 
 def _nodes_not_ready(facts: Facts) -> set[str]:
-    return {node.metadata.name for node in facts.nodes or () if _is_not_ready(node)}
-
-
-def _is_not_ready(node: Node) -> bool:
-    conditions = node.status.conditions or ()
-    return any(condition.status != "True" for condition in conditions if condition.type == "Ready")
+    readiness = {node.metadata.name: condition(node, "Ready") for node in facts.nodes or ()}
+    return {name for name, ready in readiness.items() if ready is not None and ready.status != "True"}
 
 
 def _stalled(rollout: Rollout, down: set[str], facts: Facts) -> Finding | None:

@@ -31,7 +31,7 @@ from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import NO_PREDICTION, Prediction, compiled, lb_class
 from lbctl.analysis.services import endpoints
 from lbctl.analysis.services.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
-from lbctl.facts.model import Facts, labels_of
+from lbctl.facts.model import Facts, labels_of, shown_addresses
 from metallb_py.kube import objects
 from metallb_py.status.controller import AllocationStatus
 from metallb_py.status.layer2 import ElectionStatus
@@ -198,16 +198,8 @@ def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | N
         detail = f"spec.loadBalancerClass is {wanted or 'not set'}, but this installation serves {served}"
     else:
         return None
-    address = _Allocation(_ingress(view), None, reason, detail, by="Service")
+    address = _Allocation(shown_addresses(view), None, reason, detail, by="Service")
     return _unannounced(key, address, f"{key} is not managed by this installation: {detail}.")
-
-
-def _ingress(view: objects.Service) -> tuple[str, ...]:
-    addresses = []
-    for entry in view.status.load_balancer.ingress or ():
-        address = entry.ip or entry.hostname
-        addresses.append(address)
-    return tuple(addresses)
 
 
 def _address(view: objects.Service | None, report: AllocationStatus | None, speaker: ElectionStatus | None) -> _Allocation:
@@ -216,7 +208,7 @@ def _address(view: objects.Service | None, report: AllocationStatus | None, spea
         return _reported_address(report, speaker)
     annotations = view.metadata.annotations or {}
     pool = next((annotations[name] for name in POOL_ANNOTATIONS if annotations.get(name)), None)
-    allocation = _Allocation(_ingress(view), pool, by="Service")
+    allocation = _Allocation(shown_addresses(view), pool, by="Service")
     if report is not None:
         return replace(allocation, reason=report.reason, detail=report.detail, by="the controller")
     assigned = condition(view, ADDRESS_ASSIGNED)

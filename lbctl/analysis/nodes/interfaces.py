@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from ipaddress import ip_address, ip_network
 
 from lbctl.analysis.findings import Finding
@@ -45,9 +46,10 @@ def without_carrier(node: str, links: Interfaces) -> str:
     return f"{', '.join(links)} of node {node} has no carrier" if is_cut_off else ""
 
 
-def macs(node: str, facts: Facts) -> frozenset[str]:
-    """Return the MAC addresses of a node; none if its speaker was not queried."""
-    return frozenset(link.mac for link in _links(node, facts))
+@lru_cache(maxsize=2)
+def nodes_by_mac(facts: Facts) -> Mapping[str, str]:
+    """Return the node of each MAC address, as far as the speakers were queried."""
+    return {link.mac: node for node in facts.speakers for link in _links(node, facts)}
 
 
 def usable_names(facts: Facts) -> list[str]:

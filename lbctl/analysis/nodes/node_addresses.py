@@ -30,26 +30,21 @@ def problems(facts: Facts) -> Mapping[str, Finding]:
     findings = {}
     for node in reporting:
         name = node.metadata.name
-        address = _primary_address(node)
-        if address is None:
+        ips = ips_of(node, "InternalIP") or ips_of(node, "ExternalIP")
+        if not ips:
             advice = (
                 "Set the kubelet's --node-ip. With --cloud-provider=external, check that the cloud controller manager runs."
             )
             findings[name] = Finding("LB134", f"node {name} has no InternalIP", advice).on(name).seen_at(name, "no InternalIP")
         else:
-            addresses[name] = address
+            addresses[name] = ips[0]
     return findings | _of_rarer_family(addresses) | _shared(addresses)
 
 
-def _primary_address(node: Node) -> IPAddress | None:
+def ips_of(node: Node, kind: str) -> tuple[IPAddress, ...]:
+    """Return a Node's IPs of one type, such as InternalIP."""
     entries = node.status.addresses or ()
-    for kind in ("InternalIP", "ExternalIP"):
-        for entry in entries:
-            if entry.type != kind:
-                continue
-            for address in node_addresses.read([(kind, entry.address)]):
-                return address
-    return None
+    return node_addresses.read((kind, entry.address) for entry in entries if entry.type == kind)
 
 
 def _shared(addresses: Mapping[str, IPAddress]) -> dict[str, Finding]:

@@ -36,7 +36,7 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
         return Hop(ADDRESS, State.NOT_TESTED, f"{shown} is a host name, which no known Service has")
     if facts.services is None and facts.controller_plan is None:
         return unread(ADDRESS, "the Services of all namespaces")
-    if node := facts.node_with(first):
+    if node := facts.nodes_by_ip.get(first):
         return _node_address(first, node, controller, advice)
     if any(first in service.cluster_ips for service in controller.services):
         return failed(ADDRESS, "LB202", f"{first} is the cluster IP of Service {controller}, not an external IP", advice)
@@ -116,7 +116,7 @@ def name(url: Url, resolved: Sequence[str], controllers: Sequence[Controller], f
     instead = f"but the controller has {some(expected)}"
     if services := services_at(ip, facts):  # It may be a proxy before the controller.
         return doubtful(NAME, "LB208", f"{text} of Service {services[0].key}, {instead}", advice)
-    node = facts.node_with(ip)
+    node = facts.nodes_by_ip.get(ip)
     if node and any(controller.listens_on(node, url.port) for controller in controllers):
         return Hop(NAME, State.OK, f"{text} of node {node}, where the controller has port {url.port}")
     if node:

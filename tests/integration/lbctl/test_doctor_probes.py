@@ -48,7 +48,7 @@ async def test_network_probes_need_a_separate_permission(cluster: Cluster, capsy
         await asyncio.sleep(0)
         bodies.append(json.loads(body))
         replies = [{"mac": MAC, "node": None, "after_s": 0.1}]
-        return HTTPStatus.OK, {"answers": [{"replies": replies, "all_known": True, "connection": None}]}
+        return HTTPStatus.OK, {"answers": [{"replies": replies, "all_known": True, "connection": {"said": "refused"}}]}
 
     async def said(url: str) -> dict[str, Any]:
         """What doctor says about the answers of the network."""

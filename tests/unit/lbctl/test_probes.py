@@ -126,7 +126,7 @@ def test_owner_mac_falls_back_to_its_status() -> None:
     status = speaker("n1") | {"world": {"links": [{"name": "eth0", "mac": OWNER}]}}
     assert evaluate(a_cluster(statuses=(status,)), [("n2", ASKED, answer)]).findings == ()
     other = evaluate(a_cluster(statuses=(status,)), [("n2", ASKED, answer | {"replies": [reply(STRANGER)]})])
-    assert [one.code for one in other.findings] == ["LB071"]
+    assert [one.code for one in other.warnings] == ["LB071"]
     unknown = evaluate(a_cluster(), [("n2", ASKED, answer)])
     assert (unknown.findings, unknown.known, len(unknown.left_out)) == ((), False, 1)
 
