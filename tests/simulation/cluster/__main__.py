@@ -39,6 +39,7 @@ def parser() -> argparse.ArgumentParser:
     searching.add_argument("--seed", type=int, help="the first seed (default: a random one)")
     searching.add_argument("--event", action="append", default=[], help="only stories with this event, or another one given")
     searching.add_argument("--kind", choices=KINDS, help="only stories of this kind (default: all in turn)")
+    searching.add_argument("--route-failover", action="store_true", help="only stories with route failover")
     searching.add_argument("--compare-health", action="store_true", help="also play each story without node health")
     searching.add_argument("--no-shrink", action="store_true", help="only list the seeds that fail")
     showing = command(show)
@@ -68,6 +69,8 @@ def search(options: argparse.Namespace) -> int:
     kinds = [options.kind] if options.kind else KINDS
     drawn = (generate.by_name(f"{kind}/{seed}", options.nodes) for seed in range(first, first + SEEDS_MAX) for kind in kinds)
     stories = (each for each in drawn if any(isinstance(event, wanted) for event in each.events))
+    if options.route_failover:
+        stories = (each for each in stories if each.layout.route_failover)
     run = Search(
         islice(stories, options.stories),
         60 * options.minutes,
