@@ -2,10 +2,25 @@
 
 from __future__ import annotations
 
+from enum import IntFlag
+
 from config.eligibility import selecting
 from config.model import BgpAdvertisement, Config
 from speaker.decide import election
 from speaker.decide.world import Cluster, Service
+
+
+class Kept(IntFlag):
+    """Why a router would keep a node's routes after the node's death. The values are in health reports."""
+
+    NOT = 0
+    """It has none with route failover, or BFD makes it drop them."""
+    WITHOUT_BFD = 1
+    """It waits for the hold time."""
+    FOR_RESTART = 2
+    """It has agreed to graceful restart."""
+    ANYWAY = WITHOUT_BFD | FOR_RESTART
+    """What is assumed of a node that does not know, or does not say."""
 
 
 def is_wanted(config: Config) -> bool:

@@ -39,8 +39,18 @@ class BfdSubsystem:
     def _new_watch(self) -> optional.PathWatch:
         edges = self._context.edges
         return optional.PathWatch(
-            self._context.log, self._supervisor, edges.programs, self._on_down, edges.router_probes, started_at=self._started_at
+            self._context.log,
+            self._supervisor,
+            edges.programs,
+            self._on_down,
+            edges.router_probes,
+            started_at=self._started_at,
+            on_change=self._context.dirty.set,
         )
+
+    def is_up(self, peer: PeerName) -> bool:
+        """Return whether the BFD session with a peer is up."""
+        return self.watch is not None and peer in self.watch.peers_up
 
     async def run(self) -> None:
         """Wait until a peer needs BFD, and then run it until cancelled."""

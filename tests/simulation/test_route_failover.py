@@ -1,29 +1,35 @@
 """Route failover: live nodes outbid a dead node's routes, and no fault makes that much worse than having no MED."""
 
 import asyncio
+from dataclasses import replace
 from ipaddress import ip_address
 from itertools import pairwise
 
 import pytest
 
 from config.rules import ROUTE_FAILOVER
-from speaker.bgp.advertising.outbidding import FIRST_MED
+from speaker.bgp.advertising.kept_routes import SETTLE_S
+from speaker.bgp.advertising.outbidding import FIRST_MED, RETURN_WAIT_S
 from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH
 from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
 from speaker.decide.shares import DIRECT_RETURN
+from speaker.forwarding.probe.frames import ProbeStep
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.reconcile import ROUTES_WAIT_S
+from tests.support.losses import objects
 from tests.support.marks import long
 from tests.support.simulated_cluster import plan, programs, story
 from tests.support.simulated_cluster.control_plane import SERVICES
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls, speaker_on
+from tests.support.simulated_cluster.scripts.probe_filter import ProbeFilter
 from tests.support.simulated_cluster.story import Ip, Layout
 
 LOCAL = Ip(host=70, mode="bgp", policy="Local", workloads=("dns",))
 GRACEFUL = Ip(host=71, mode="bgp-graceful", policy="Local", workloads=("dns",))
 WITH_BFD = Ip(host=72, mode="bgp-bfd", policy="Local", workloads=("dns",))
+GRACEFUL_WITH_BFD = Ip(host=73, mode="bgp-graceful-bfd", policy="Local", workloads=("dns",))
 INSTALLS = {
     "recommended": {"recommended": True},
     "basic": {"recommended": False},
@@ -59,6 +65,14 @@ class Site(Controls):
         document["metadata"]["annotations"] = {ROUTE_FAILOVER: value}
         self.stagger_watches()
         self.cluster.configure(document)
+
+    def route_changes(self):
+        return self.lines(f"routes {self.ip} to")
+
+    async def deselect(self, name):
+        """Let a node keep its session, but advertise nothing."""
+        self.cluster.configure(plan.advertisement(self.service.pool.mode, self.cluster.layout, without=[name]))
+        await self.wait_for(lambda: name not in self.meds())
 
     def cut_power(self, *names):
         for name in names:
@@ -120,6 +134,58 @@ def test_the_router_leaves_a_dead_node_long_before_the_hold_time(install, limit_
     simulate(script, install, nodes=nodes)
 
 
+def test_the_router_gets_the_updates_of_the_survivors_one_after_the_other():
+    async def script(site):
+        site.cut_power("n1")
+        await site.routed_to("n2", "n3", "n4", "n5", within_s=1.5)
+        times = [line.at for line in site.world.timeline if f"routes {site.ip} to" in line.text]
+        assert 0.005 < times[-1] - times[-4] < 0.03
+
+    simulate(script, nodes=5)
+
+
+@pytest.mark.parametrize(("install", "limit_s"), [("recommended", 1.5), ("basic", 4.5)])
+def test_a_dead_node_is_outbid_if_the_router_does_not_answer_bfd(install, limit_s):
+    async def script(site):
+        address = plan.peer_address(LOCAL.mode, site.cluster.layout)
+        profile, peer = objects.bgp_peer(replace(site.router.peer, bfd=True), str(address), dual_stack=True)
+        del peer["spec"]["holdTime"]
+        site.cluster.configure(profile)
+        site.cluster.configure(peer)
+        await asyncio.sleep(40)
+        assert speaker_on(site.node("n1")).report().bfd.down
+        site.cut_power("n1")
+        await site.routed_to("n2", "n3", within_s=limit_s)
+        assert "n1" in site.meds()
+
+    simulate(script, install)
+
+
+def test_a_dead_node_is_outbid_if_the_router_takes_the_bfd_failure_for_a_restart():
+    async def script(site):
+        site.router.honors_c_bit = True
+        await asyncio.sleep(SETTLE_S)
+        site.cut_power("n1")
+        await site.routed_to("n2", "n3", within_s=1.5)
+        assert await site.next_hops_during(30) == {"n2 n3"}
+        assert "n1" in site.meds()
+
+    simulate(script, ip=GRACEFUL_WITH_BFD)
+
+
+def test_a_node_whose_withdrawal_has_not_reached_the_router_is_outbid():
+    async def script(site):
+        node = site.node("n1")
+        reaches = site.router.reaches
+        site.router.reaches = lambda sender: sender is not node and reaches(sender)
+        site.cluster.configure(plan.advertisement(LOCAL.mode, site.cluster.layout, without=["n1"]))
+        await asyncio.sleep(SETTLE_S / 2)
+        site.cut_power("n1")
+        await site.routed_to("n2", "n3", within_s=4.5)
+
+    simulate(script)
+
+
 def test_without_the_annotation_no_route_has_a_med_and_no_service_has_shares():
     async def script(site):
         site.cut_power("n1")
@@ -165,6 +231,18 @@ def test_a_node_that_returns_adopts_the_med_and_changes_no_other_route(install):
         assert site.meds() == dict.fromkeys(("n1", "n2", "n3"), lowered)
 
     simulate(script, install)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_node_that_has_missed_the_new_med_learns_it_at_its_return(seed):
+    """The pause outlasts the gossip of the new MED, but is too short for the node to join again."""
+
+    async def script(site):
+        await site.stage.play(story.Pause(node="n1", seconds=2))
+        assert site.next_hops() == {"n2", "n3"}
+        await site.routed_to("n1", "n2", "n3", within_s=RETURN_WAIT_S + 1)
+
+    simulate(script, seed=seed)
 
 
 def add_services(cluster, count):
@@ -243,6 +321,36 @@ def test_a_pause_changes_no_route_while_a_service_declines_the_second_hop():
     simulate(script)
 
 
+def test_a_pause_changes_no_route_while_a_node_that_advertises_does_not_forward():
+    async def script(site):
+        ProbeFilter(site).dropped["n3", plan.FIRST] = set(ProbeStep)
+        await restart_with(site, "n3", ())
+        await asyncio.sleep(30)
+        assert speaker_on(site.node("n2")).report().direct_server_return.shares
+        site.world.spawn(site.stage.play(story.Pause(node="n1", seconds=1.5)))
+        await asyncio.sleep(1.4)
+        assert "n1" in speaker_on(site.node("n2")).membership.memberlist.peers.deaths()
+        assert await site.next_hops_during(10) == {"n1 n2 n3"}
+
+    simulate(script)
+
+
+@pytest.mark.parametrize("install", ["recommended", "basic"])
+@pytest.mark.parametrize(
+    "event", [story.Reboot(node="n1", seconds=30), story.Isolate(nodes=("n1",), seconds=15)], ids=["power cut", "isolation"]
+)
+def test_the_loss_and_return_of_a_node_without_routes_change_no_route(install, event):
+    async def script(site):
+        await site.deselect("n1")
+        await asyncio.sleep(SETTLE_S + 1)
+        changes_before = site.route_changes()
+        await site.stage.play(event)
+        await asyncio.sleep(40)
+        assert site.route_changes() == changes_before
+
+    simulate(script, install)
+
+
 @in_each_install
 @pytest.mark.parametrize(
     "event",
@@ -261,8 +369,12 @@ def test_no_route_changes_while_only_a_speaker_is_gone(install, event):
 @pytest.mark.parametrize("install", ["basic", "strict"])
 @pytest.mark.parametrize(
     ("ip", "event"),
-    [(WITH_BFD, story.Reboot(node="n1", seconds=30)), (GRACEFUL, story.Reboot(node="n1", seconds=30, gracefully=True))],
-    ids=["bfd", "shutdown"],
+    [
+        (WITH_BFD, story.Reboot(node="n1", seconds=30)),
+        (GRACEFUL_WITH_BFD, story.Reboot(node="n1", seconds=30)),
+        (GRACEFUL, story.Reboot(node="n1", seconds=30, gracefully=True)),
+    ],
+    ids=["bfd", "bfd and graceful restart", "shutdown"],
 )
 def test_a_node_whose_routes_are_gone_causes_no_second_rehash(install, ip, event):
     async def script(site):
@@ -390,6 +502,24 @@ def test_stale_routes_do_not_win_when_the_last_nodes_speaker_restarts(install):
     simulate(script, install)
 
 
+def test_stale_routes_do_not_win_when_the_hosts_boot_long_before_their_speakers():
+    async def script(site):
+        await site.lower_the_med()
+        site.cut_power("n1", "n2", "n3")
+        await asyncio.sleep(20)
+        for node in site.nodes:
+            node.quirks.holds_speaker = node.name != "n1"
+            site.cluster.boot(node)
+        await site.routed_to("n1", within_s=20)
+        assert await site.next_hops_during(30) == {"n1"}
+        assert site.meds().keys() == {"n1", "n2", "n3"}
+        for node in site.nodes[1:]:
+            await site.start_speaker(node)
+        await site.until_all_have_one_med()
+
+    simulate(script, ip=GRACEFUL)
+
+
 def test_a_node_that_died_before_the_annotation_does_not_get_all_traffic():
     async def script(site):
         site.cut_power("n1")
@@ -491,9 +621,9 @@ def test_a_replacement_soon_after_a_boot_changes_no_route(install, monkeypatch):
         site.node("n1").delay_s = 0.02
         await site.stage.play(story.Reboot(node="n1", seconds=20))
         await asyncio.sleep(90)
-        changes_before = site.lines(f"routes {site.ip} to")
+        changes_before = site.route_changes()
         await site.stage.play(story.ReplaceSpeaker(node="n1", seconds=1))
         await asyncio.sleep(15)
-        assert site.lines(f"routes {site.ip} to") == changes_before
+        assert site.route_changes() == changes_before
 
     simulate(script, install, ip=GRACEFUL, annotated=False)

@@ -61,16 +61,20 @@ class PathWatch:
         connect: Connect = connect_by_tcp,
         *,
         started_at: float | None = None,
+        on_change: Callable[[], None] = lambda: None,
     ) -> None:
         """Prepare the BFD process and the state that couples it to BGP, without starting anything.
 
         `on_down` gets each peer whose BFD session stays down, with the likely cause, and again every REPORT_INTERVAL_S.
 
-        `started_at` is when the speaker started, if that was earlier.
+        `started_at` is when the speaker started, if that was earlier. `on_change` is called when `peers_up` has changed.
         """
         if started_at is None:
             started_at = asyncio.get_running_loop().time()
         self._on_down = on_down
+        self._on_change = on_change
+        self.peers_up: set[PeerName] = set()
+        """The peers whose BFD session is up in the latest status."""
         self._connect = connect
         self._down_causes: dict[PeerName, str] = {}
         """The likely cause for each peer whose BFD session stays down."""
@@ -118,6 +122,7 @@ class PathWatch:
     def _on_notification(self, notification: Notification) -> None:
         if isinstance(notification, Status):
             self.status = notification
+            self._report_up()
             self._report_down()
         else:
             self._log_notification(notification)
@@ -148,6 +153,15 @@ class PathWatch:
         for name, peerings in self._gate.peerings.items():
             sessions[name] = WatchedPath(peerings, statuses.get(name))
         return sessions
+
+    def _report_up(self) -> None:
+        peers_up: set[PeerName] = set()
+        for session in self.sessions().values():
+            if session.status is not None and session.status.state == "up":
+                peers_up.update(peering.peer for peering in session.peerings)
+        if peers_up != self.peers_up:
+            self.peers_up = peers_up
+            self._on_change()
 
     def _report_down(self) -> None:
         """Report the peers whose BFD session stays down: as soon as it is overdue, then every REPORT_INTERVAL_S."""

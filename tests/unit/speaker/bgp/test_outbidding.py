@@ -21,6 +21,7 @@ from speaker.bgp.exabgp import api
 from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.peer_table import PeerEvent, PeerTable
 from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, PATIENCE_S, READY_WAIT_S
+from speaker.decide.route_failover import Kept
 from tests.support.builders_speaker import a_service
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad, router, web
 from tests.unit.speaker.peers import join
@@ -36,7 +37,7 @@ def with_peer(cluster, peer=ROUTER):
 class Speaker:
     """An Outbidder whose peers publish what a test says. All of them have ready Pods."""
 
-    def __init__(self, peer=ROUTER, *, absent=(), annotated=True, has_shares=True, **published):
+    def __init__(self, peer=ROUTER, *, absent=(), annotated=True, has_shares=True, kept=Kept.WITHOUT_BFD, **published):
         self.outbidder = Outbidder()
         self.peers = PeerTable(ME)
         join(self.peers, *published)
@@ -46,6 +47,8 @@ class Speaker:
             cluster=with_peer(a_cluster(an_ad(route_failover=annotated)), peer),
             peers=self.peers,
             published=published,
+            routes_kept=dict.fromkeys(published, kept),
+            has_routes=True,
             has_joined=True,
             pods=lambda: pods,
             ready_pods=lambda: pods,
@@ -62,6 +65,7 @@ class Speaker:
     def lose(self, node, *, at=1, how=PeerEvent.DECLARED_DEAD, host=PeerEvent.PROBE_UNANSWERED):
         self.peers.handle(node, how, at)
         del self.bidders.published[node]
+        del self.bidders.routes_kept[node]
         if host is not None:
             self.peers.handle(node, PeerEvent.WATCH_BEGAN, at)
             self.peers.handle(node, host, at)
@@ -96,6 +100,7 @@ def test_a_node_that_was_cut_off_adopts_at_once_only_the_med_that_it_finds_at_it
     own_med = speaker.med_at(1)
     join(speaker.peers, "b", "c")
     speaker.bidders.published.update(b=own_med, c=own_med)
+    speaker.bidders.routes_kept.update(b=Kept.ANYWAY, c=Kept.ANYWAY)
     if returned_earlier:
         speaker.med_at(5)
     speaker.bidders.published["b"] = MED - MAJORITY_STEP
@@ -125,20 +130,39 @@ def test_without_shares_a_loss_must_outlast_a_pause():
 
 
 @pytest.mark.parametrize(
-    ("peer", "how", "host", "is_outbid"),
+    ("kept", "how", "host", "is_outbid"),
     [
-        (ROUTER, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_ANSWERED, False),
-        (ROUTER, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_INCONCLUSIVE, False),
-        (ROUTER, PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, False),
-        (router("r", 1, bfd_profile="quick"), PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_UNANSWERED, False),
-        (router("r", 1, graceful_restart=True), PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, True),
-        (router("r", 1, graceful_restart=True), PeerEvent.LEFT, None, False),
+        (Kept.WITHOUT_BFD, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_ANSWERED, False),
+        (Kept.WITHOUT_BFD, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_INCONCLUSIVE, False),
+        (Kept.WITHOUT_BFD, PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, False),
+        (Kept.NOT, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_UNANSWERED, False),
+        (Kept.FOR_RESTART, PeerEvent.DECLARED_DEAD, PeerEvent.PROBE_UNANSWERED, True),
+        (Kept.FOR_RESTART, PeerEvent.LEFT, PeerEvent.PROBE_UNANSWERED, True),
+        (Kept.FOR_RESTART, PeerEvent.LEFT, None, False),
     ],
 )
-def test_only_a_dead_host_whose_routes_remain_is_outbid(peer, how, host, is_outbid):
-    speaker = Speaker(peer, b=MED, c=MED)
+def test_only_a_dead_host_whose_routes_remain_is_outbid(kept, how, host, is_outbid):
+    speaker = Speaker(kept=kept, b=MED, c=MED)
     speaker.lose("b", how=how, host=host)
     assert (speaker.med_at(30) < MED) is is_outbid
+
+
+@pytest.mark.parametrize(("host_answered_s", "is_outbid"), [(0, False), (10, True)])
+def test_without_shares_a_node_is_left_to_bfd_unless_its_speaker_crashed_first(host_answered_s, is_outbid):
+    speaker = Speaker(kept=Kept.FOR_RESTART, has_shares=False, b=MED, c=MED)
+    speaker.peers.handle("b", PeerEvent.SUSPECTED, 1)
+    speaker.lose("b", at=1 + host_answered_s)
+    assert (speaker.med_at(30) < MED) is is_outbid
+
+
+@pytest.mark.parametrize(("others", "step_without_routes"), [("b", 0), ("bc", MAJORITY_STEP)])
+def test_a_node_without_a_majority_outbids_only_once_it_has_routes(others, step_without_routes):
+    speaker = Speaker(**dict.fromkeys(others, MED))
+    speaker.bidders = replace_fields(speaker.bidders, has_routes=False)
+    speaker.lose("b")
+    assert speaker.med_at(1) == MED - step_without_routes
+    speaker.bidders = replace_fields(speaker.bidders, has_routes=True)
+    assert speaker.med_at(2) < MED
 
 
 @pytest.mark.parametrize(
@@ -175,6 +199,12 @@ def test_a_new_speaker_sends_the_highest_med_once_the_missing_hosts_have_answere
     assert speaker.med_at(2) == FIRST_MED
 
 
+def test_a_host_that_answers_without_a_ready_speaker_may_have_stale_routes():
+    speaker = Speaker(absent=["b"])
+    speaker.bidders = replace_fields(speaker.bidders, ready_pods=set, answering_hosts={"b"})
+    assert (speaker.med_at(1), speaker.outbidder.unknown) == (NO_MED, {"b"})
+
+
 def test_a_missing_node_whose_pod_stays_ready_is_not_dead():
     speaker = Speaker(absent=["b"])
     assert speaker.outbidder.wake_at == KUBERNETES_NOTICES_S
@@ -206,6 +236,13 @@ def test_only_the_prefixes_of_an_annotated_advertisement_get_the_med():
     (key,) = table.routes
     ((line, _),) = api.announce(key, [routes[ip_network("198.51.100.7/32")]])
     assert f" med {MED} " in line
+
+
+@pytest.mark.parametrize("annotated", [False, True])
+def test_only_routes_with_route_failover_are_worth_outbidding(annotated):
+    cluster = with_peer(a_cluster(an_ad(route_failover=annotated)))
+    assert a_table(cluster, [web()])[0].has_failover_routes("r") is annotated
+    assert not a_table(cluster, [])[0].has_failover_routes("r")
 
 
 def test_a_new_med_reaches_many_routes_in_batches():
