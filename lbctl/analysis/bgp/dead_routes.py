@@ -40,10 +40,10 @@ def slow_peers(facts: Facts) -> Iterator[Finding]:
         yield Finding("LB232", of_speakers)
     for peer in config.peers:
         hold_s = hold_time_s(peer, facts)
-        if peer.bfd_profile or hold_s <= RECOMMENDED_HOLD_TIME_S:
+        if route_failover.has_bfd(peer, facts) or hold_s <= RECOMMENDED_HOLD_TIME_S:
             continue
         until = f"until the hold timer expires, up to {hold_s:g} s" if hold_s < math.inf else "indefinitely, as holdTime is 0"
-        text = f"BGPPeer {peer.name} has no BFD: a dead node's routes stay {until}"
+        text = f"BGPPeer {peer.name} has no BFD{' that is up' if peer.bfd_profile else ''}: a dead node's routes stay {until}"
         of_router = route_failover.asn_obstacle(peer, facts)
         if not is_annotated or lacking(config, peer):
             advice = route_failover.advice(peer, facts)
@@ -61,7 +61,7 @@ def in_use(key: str, announcers: Announcers, facts: Facts) -> Iterator[Finding]:
     for claim in announcers.evidence.stale:
         peer = route_failover.peers_by_name(facts).get(claim.peer)
         dead_for_s = _dead_for_s(facts).get(claim.node)
-        if peer is None or dead_for_s is None or _has_bfd(peer, facts):
+        if peer is None or dead_for_s is None or route_failover.has_bfd(peer, facts):
             continue
         had_session = speaker_state(facts).sessions.get(claim.node, {}).get(peer.name, True)
         left_s = hold_time_s(peer, facts) - dead_for_s
@@ -76,12 +76,6 @@ def in_use(key: str, announcers: Announcers, facts: Facts) -> Iterator[Finding]:
             yield Finding("LB233", f"{text}; {obstacle}")
         elif not bgp_reports(facts):
             yield Finding("LB233", f"{text}; whether route failover has outbid it is not checked", advisory=True)
-
-
-def _has_bfd(peer: Peer, facts: Facts) -> bool:
-    """Return whether a router runs BFD with the nodes, as far as the live ones show."""
-    reports = facts.sections(lambda status: status.bfd).values()
-    return bool(peer.bfd_profile) and not any(bfd.problem or peer.name in bfd.down for bfd in reports)
 
 
 @lru_cache(maxsize=2)

@@ -22,7 +22,6 @@ class Outbidding:
     def __init__(self, facts: Facts, world: World) -> None:
         self._facts = facts
         self._world = world
-        self._advice: dict[str, str] = {}
 
     @cached_property
     def services(self) -> frozenset[ServiceKey]:
@@ -35,10 +34,11 @@ class Outbidding:
         is_metallb = features.detection.outage == limits.NO_OUTAGE  # It leaves all detection to the router.
         if peer is None or is_metallb or not route_failover.has_rival(key, peer, survivors, self._facts):
             return withdrawal
+        outbids_beside_bfd = peer.graceful_restart and features.steers and not self._without_shares
+        if route_failover.has_bfd(peer, self._facts) and not outbids_beside_bfd:
+            return withdrawal
         if key not in self.services:
-            if peer_name not in self._advice:
-                self._advice[peer_name] = route_failover.advice(peer, self._facts)
-            advice = self._advice[peer_name]
+            advice = route_failover.advice(peer, self._facts)
             return replace(withdrawal, remedy=f"{advice} Or use BFD.") if advice else withdrawal
         if obstacle := route_failover.speaker_obstacle(self._facts):
             return replace(withdrawal, because=f"{withdrawal.because}, and {obstacle}")
