@@ -95,7 +95,14 @@ def _stage_with_speaker(node: NodeName, world: World, peers: PeerTable) -> Stage
             return Stage.SHUTTING_DOWN
         if _stops_without_replacement(health):
             return Stage.SPEAKER_STOPPED
+    elif _has_found_nobody(world, peers) and not waits_for_kube_proxy(health):
+        return None  # After a power cut of the whole site, the others' Pods still look ready, but only its own work.
     return Stage.BOOTED if _waits_after_boot(health) else None
+
+
+def _has_found_nobody(world: World, peers: PeerTable) -> bool:
+    """Return whether this speaker has stopped waiting for the others, and is the only member."""
+    return not world.join_wait and len(peers.names) == 1
 
 
 def _stage_after_speaker_has_gone(node: NodeName, world: World, peers: PeerTable) -> Stage | None:

@@ -14,6 +14,7 @@ from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
+from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.health import messages, report
 from speaker.health.boot import STARTING
 from speaker.health.damping import HOLD_DOWN_MAX_S
@@ -50,6 +51,7 @@ class PreemptRunner:
         self._covers_routes = has_just_booted
         self._place = LAST_PLACE
         self._knows_predecessor = False
+        self._expects_others_until = self._now() + JOIN_WAIT_MAX_S
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
         self._timer = Timer(self.update)
         exchange.on_message.append(self._on_message)
@@ -102,11 +104,13 @@ class PreemptRunner:
         if self._dropouts.is_away:
             self._delay.on_dropout(now)
         others_stayed = any(has_stayed(other.preempt_delay) for other in self._exchange.others())
-        is_ready = self._delay.state is not PreemptState.BOOTING or self._is_ready()
+        is_ready = self._delay.state is not PreemptState.BOOTING or self._is_ready(now)
         self._delay.update(now, is_ready=is_ready, others_stayed=others_stayed)
         self._follow_routers(now)
         self._publish()
         self._timer.set(now + _AWAY_POLL_S if self._dropouts.is_away else self._delay.wake_at)
+        if not is_ready and now < self._expects_others_until:
+            self._timer.no_later_than(self._expects_others_until)
 
     def _follow_routers(self, now: float) -> None:
         """Extend the delay to BGP routes if the routers have lost this node. A silent router may have lost all nodes alike."""
@@ -120,11 +124,14 @@ class PreemptRunner:
         elif state is PreemptState.AFTER_DROPOUTS:
             self._covers_routes |= self._dropouts.has_missed_router(now)
 
-    def _is_ready(self) -> bool:
+    def _is_ready(self, now: float) -> bool:
         speakers = self._exchange.speakers
         own = speakers.health.get(self._exchange.me)
         waits_for_proxy = own is not None and STARTING in own.faults
-        return not speakers.join_wait and not waits_for_proxy
+        # A speaker that has soon given up on the others may yet meet them, and only then learns whether they have stayed.
+        has_met_nobody = bool(speakers.unreached) and len(self._membership.peers.names) == 1
+        expects_others = has_met_nobody and now < self._expects_others_until
+        return not speakers.join_wait and not waits_for_proxy and not expects_others
 
     def _resume_predecessor(self, now: float) -> None:
         """Continue the previous speaker's preempt delay, once a peer has relayed that speaker's last health report."""
