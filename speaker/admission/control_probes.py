@@ -15,6 +15,8 @@ from config.model import InterfaceName, IPAddress, Pool
 from speaker.layer2.probe.arp_probe import ProbeResult
 
 CONTROL_COUNT: Final = 2
+SMALLEST_SUBNET: Final = 8
+"""The size of a /29, which is the smallest subnet with room for a router, a node and a pool."""
 
 
 def control_addresses(address: IPAddress, pool: Pool) -> tuple[IPAddress, ...]:
@@ -26,14 +28,15 @@ def control_addresses(address: IPAddress, pool: Pool) -> tuple[IPAddress, ...]:
     span = next(span for span in pool.ranges if address in span)
     in_range = [span.first + span.size * eighths // 8 for eighths in (7, 4, 2)]
     neighbors = [type(address)(int(address) ^ bits) for bits in (1, 2, 3)]
-    candidates = dict.fromkeys(in_range + neighbors)
-    controls = [control for control in candidates if control != address and not _may_be_no_host(control)]
+    candidates = dict.fromkeys(map(_host_address_near, in_range + neighbors))
+    controls = [control for control in candidates if control != address]
     return tuple(controls[:CONTROL_COUNT])
 
 
-def _may_be_no_host(address: IPAddress) -> bool:
-    """Return whether an IP looks like a subnet's own or broadcast address, for which not even a proxy answers."""
-    return address.version == 4 and address.packed[-1] in {0, 255}
+def _host_address_near(address: IPAddress) -> IPAddress:
+    """Return the IP, or its neighbor if it may be a subnet's own or broadcast address, for which not even a proxy answers."""
+    may_be_no_host = address.version == 4 and int(address) % SMALLEST_SUBNET in {0, SMALLEST_SUBNET - 1}
+    return type(address)(int(address) ^ 1) if may_be_no_host else address
 
 
 class _Check(msgspec.Struct):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -22,9 +22,9 @@ def result(address: IPAddress, *macs: bytes) -> ProbeResult:
 @pytest.mark.parametrize(
     ("first", "last", "address", "expected"),
     [
-        ("192.0.2.0", "192.0.2.255", "192.0.2.1", "192.0.2.224 192.0.2.128"),
-        ("192.0.2.0", "192.0.2.255", "192.0.2.128", "192.0.2.224 192.0.2.64"),
-        ("192.0.2.0", "192.0.3.255", "192.0.2.1", "192.0.3.192 192.0.2.128"),
+        ("192.0.2.0", "192.0.2.255", "192.0.2.1", "192.0.2.225 192.0.2.129"),
+        ("192.0.2.0", "192.0.2.255", "192.0.2.129", "192.0.2.225 192.0.2.65"),
+        ("192.0.2.0", "192.0.3.255", "192.0.2.1", "192.0.3.193 192.0.3.1"),
         ("192.0.2.8", "192.0.2.9", "192.0.2.8", "192.0.2.9 192.0.2.10"),
         ("192.0.2.254", "192.0.2.254", "192.0.2.254", "192.0.2.252 192.0.2.253"),
         ("2001:db8::", "2001:db8::ffff", "2001:db8::1", "2001:db8::e000 2001:db8::8000"),
@@ -33,6 +33,17 @@ def result(address: IPAddress, *macs: bytes) -> ProbeResult:
 def test_controls_are_two_other_host_addresses(first: str, last: str, address: str, expected: str) -> None:
     controls = control_addresses(ip_address(address), a_pool(first=first, last=last))
     assert " ".join(map(str, controls)) == expected
+
+
+@pytest.mark.parametrize("subnet", ["192.0.2.8/29", "192.0.2.16/28", "192.0.2.128/25"])
+def test_no_control_is_the_first_or_last_ip_of_a_small_subnet(subnet: str) -> None:
+    network = ip_network(subnet)
+    hosts = set(network.hosts())
+    for address in hosts:
+        for first, last in ((address, address), (network[0], network[-1]), (network[2], network[-1])):
+            if first <= address:
+                controls = control_addresses(address, a_pool(first=str(first), last=str(last)))
+                assert len(hosts.intersection(controls) - {address}) == 2
 
 
 @pytest.mark.parametrize(
