@@ -18,8 +18,12 @@ from speaker.decide.admission import ProbeState
 from speaker.decide.world import Service
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult
 
-REPROBE_AFTER_S: Final = 300.0
-"""The interval of probes for an IP in use by a foreign host."""
+REPROBE_AFTER_S: Final = 10.0
+"""The interval of probes for an IP in use by a foreign host. A Service that is to replace that host waits for the next one.
+
+It is multiplied by the number of such IPs, so that more of them cost no more frames.
+"""
+REPROBE_AFTER_MAX_S: Final = 300.0
 REUSE_WINDOW_S: Final = 600.0
 """How long a released IP still counts as ours, so that a recreated Service does not wait for probes."""
 
@@ -134,7 +138,9 @@ class ConflictState:
         on = self._probes.pop(result.address, frozenset())
         known = self._addresses.get(result.address, _CheckedAddress())
         if result.replies:
-            self.taken[result.address] = ForeignOwner(result.replies[0].mac, on, now + REPROBE_AFTER_S)
+            taken_count = len(self.taken.keys() | {result.address})
+            wait_s = min(REPROBE_AFTER_S * taken_count, REPROBE_AFTER_MAX_S)
+            self.taken[result.address] = ForeignOwner(result.replies[0].mac, on, now + wait_s)
         else:
             self.taken.pop(result.address, None)
             known.announced_at, known.verified = now, True

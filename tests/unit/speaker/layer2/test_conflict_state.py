@@ -104,6 +104,13 @@ def test_conflicting_ip_is_withheld_and_reprobed(node: Node) -> None:
     assert node.machine.taken == {}
 
 
+@pytest.mark.parametrize(("count", "wait_s"), [(3, 30), (50, 300)])
+def test_many_conflicts_are_reprobed_less_often(node: Node, count: int, wait_s: float) -> None:
+    for number in reversed(range(count)):
+        node.machine.handle(ProbeResult(VIP + number, STRANGER), 0)
+    assert node.machine.taken[VIP].reprobe_at == wait_s
+
+
 def test_conflict_is_remembered_after_reallocation(node: Node) -> None:
     node.sees(a_service())
     node.hears(*STRANGER)
