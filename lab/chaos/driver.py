@@ -131,6 +131,8 @@ async def _run(paths: Paths, rounds: Sequence[Round], services: int) -> list[str
             raise LabError(f"--services is {services}, but the lab's pool has only {len(pool)} IPs")
         record = Record(paths.logs / "chaos", time.monotonic())
         record.directory.mkdir()
+        # An edit would wait for a controller that another step has cut off, and so keep that step from ending.
+        stage.user.run("delete", "validatingwebhookconfigurations", "--all")
         before = await _make_services(stage, services)
         await _until_converged(stage, RECOVER_S)
         addresses = frozenset(address for each in before.values() for address in each)

@@ -126,6 +126,7 @@ class Cluster:
     def __init__(self, lab, site):
         self.lab, self.site, self.user = lab, site, lab.user
         self.user.send(*MANIFESTS)
+        self.user.run("delete", "validatingwebhookconfigurations", "--all")  # A profile's firewall may block them.
         self._stop_speakers()
         self._containers = self.user.get("DaemonSet", "speaker", namespace=SYSTEM)["spec"]["template"]["spec"]["containers"]
         self._apply(custom_resource("IPAddressPool", "vlan", addresses=[f"{net}20-{net}39" for net in VLAN]))
