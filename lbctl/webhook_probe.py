@@ -5,6 +5,7 @@ With failurePolicy Ignore nothing reports a failed call. So this creates a pool 
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +18,8 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.resources import resource_of
 
-WEBHOOK: Final = f'webhook "ipaddresspoolvalidationwebhook.{GROUP}"'
+WEBHOOK: Final = rf'webhook "(create\.)?ipaddresspoolvalidationwebhook\.{GROUP}"'
+"""A pattern. The name has no prefix in MetalLB and in 0.14.0."""
 OVERLAPPING_POOL: Final = {
     "apiVersion": f"{GROUP}/v1beta1",
     "kind": "IPAddressPool",
@@ -43,9 +45,9 @@ async def run(client: KubeClient, facts: Facts) -> CheckResult:
 
 def _of_rejection(error: KubeError) -> CheckResult:
     message = sanitize(error.message, MESSAGE_MAX)
-    if f"{WEBHOOK} denied" in error.message:
+    if re.search(f"{WEBHOOK} denied", error.message):
         return PASSED
-    if f"failed calling {WEBHOOK}" in error.message:
+    if re.search(f"failed calling {WEBHOOK}", error.message):
         return replace(PASSED, findings=(Finding("LB170", f"the API server rejects every IPAddressPool: {message}"),))
     if "cannot create resource" in error.message:
         return _skipped("that needs permission to create IPAddressPools, for a dry run")

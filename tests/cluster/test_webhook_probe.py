@@ -17,7 +17,7 @@ def verdict(cluster: Cluster, *flags: str) -> str:
 
 def configure(cluster: Cluster, port: int, policy: str) -> None:
     webhook = {
-        "name": "ipaddresspoolvalidationwebhook.metallb.io",
+        "name": "create.ipaddresspoolvalidationwebhook.metallb.io",
         "clientConfig": {"service": {"port": port}},
         "failurePolicy": policy,
         "timeoutSeconds": 5,

@@ -41,7 +41,7 @@ DEPLOYMENT: Final = REPO_ROOT / "manifests" / "base" / "30-controller.yaml"
 PEER: dict[str, Any] = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 BACKWARDS: Final = "start is after end"
 UNREACHABLE: Final = "failed calling webhook"
-DENIED: Final = 'admission webhook "{}validationwebhook.metallb.io" denied the request'
+DENIED: Final = 'admission webhook "create.{}validationwebhook.metallb.io" denied the request'
 
 
 def parity(*titles: str) -> pytest.MarkDecorator:

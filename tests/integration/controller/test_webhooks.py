@@ -29,6 +29,7 @@ from controller.webhooks.certificates import (
 from controller.webhooks.pki import Renewal, renewal, renewed
 from lab.waiting import until
 from lbctl.gitops.repository import read
+from metallb_py.kube.client import PatchKind
 from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import IP_ADDRESS_POOLS, SECRETS
@@ -66,7 +67,7 @@ async def test_broken_objects_of_every_kind_are_refused_with_the_reason(tmp_path
         await hooks.until_converted()
         await hooks.create(IP_ADDRESS_POOLS, "first", addresses=["10.0.0.0/28"])
         said = await hooks.refused(IP_ADDRESS_POOLS, "second", addresses=["10.0.0.8-10.0.0.20"])
-        assert 'admission webhook "ipaddresspoolvalidationwebhook.metallb.io" denied the request' in said
+        assert 'admission webhook "create.ipaddresspoolvalidationwebhook.metallb.io" denied the request' in said
         assert "overlaps with already defined CIDR" in said
         assert "more specific than the aggregation length for addresses 10.0.0.0/28" in await hooks.refused(
             ADS, aggregationLength=26
@@ -410,6 +411,27 @@ async def test_user_provided_certificate_is_served_and_reloaded(tmp_path: Path) 
             assert "pool has no addresses" in await hooks.refused(IP_ADDRESS_POOLS, addresses=[])
         assert await hooks.client.get(VALIDATORS, VALIDATORS_NAME) == before
         assert await hooks.secret() is None
+
+
+async def test_edits_work_with_only_the_ca_bundles_from_before_an_upgrade(tmp_path: Path) -> None:
+    pair = renewed(None, Renewal.BOTH, HOST, datetime.now(UTC))
+    (tmp_path / "tls.crt").write_bytes(pair.certificate)
+    (tmp_path / "tls.key").write_bytes(pair.key)
+    released = ["bgpadvertisement", "bgppeers", "bfdprofile", "community", "ipaddresspool", "l2advertisement"]
+    trusting = {"caBundle": base64.b64encode(pair.ca).decode()}
+    webhooks = [{"name": f"{name}validationwebhook.metallb.io", "clientConfig": trusting} for name in released]
+    async with hooked(tmp_path, as_written=True) as hooks:
+
+        async def edit(addresses: str) -> RawObject:
+            return await hooks.client.patch(IP_ADDRESS_POOLS, "x", {"spec": {"addresses": [addresses]}}, namespace=NAMESPACE)
+
+        await hooks.client.patch(VALIDATORS, VALIDATORS_NAME, {"webhooks": webhooks}, kind=PatchKind.STRATEGIC)
+        await hooks.until_trusted()
+        await hooks.create(IP_ADDRESS_POOLS, addresses=["10.0.0.0/28"])
+        async with hooks.cluster.controlled(*hooks.flags("--disable-cert-rotation", f"--cert-dir={tmp_path}")):
+            await until(lambda: edit("10.0.0.0/27"), "the webhook to admit the edit", retry=KubeError)
+            with pytest.raises(Forbidden, match="start is after end"):
+                await edit("10.0.0.9-10.0.0.1")
 
 
 def test_invalid_files_keep_the_current_certificate(tmp_path: Path) -> None:
