@@ -27,6 +27,7 @@ METALLBS_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "pod-lister")
 OUR_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "speaker")
 """The rollback deletes it last, so it shows that the rollback is not finished."""
 _METALLBS_LEFTOVERS: Final = ("configmap/frr-startup", "rolebinding/pod-lister", "role/pod-lister")
+_WEBHOOKS: Final = "metallb-webhook-configuration"
 _OUR_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateways", "status-reader", "reader", "network-asker")
 _OUR_LOCAL_OBJECTS: Final = ("sa/status-reader", "sa/network-asker", "role/reader", "role/asker", "rolebinding/speaker")
 
@@ -79,9 +80,14 @@ def rollback(speakers: Object, platform: Platform, connection: Mapping[str, str]
     """Return the commands that restore the saved objects. Our speakers need their Role until the rollout has ended."""
     kubectl = _kubectl(connection)
     delete = shell_text("{} delete --ignore-not-found", kubectl)
+    file = saved_file(speakers)
     cluster_roles = [f"{DEFAULT_NAMESPACE}:{name}" for name in _OUR_ROLES]
     commands: list[str] = [
-        shell_text("{} apply -f {}", kubectl, saved_file(speakers)),
+        shell_text("{} apply -f {}", kubectl, file),
+        # If MetalLB ran without webhooks, ours would stay, and reject every edit.
+        shell_text(
+            "if ! grep -q {} {}; then {} validatingwebhookconfiguration {}; fi", f"name: {_WEBHOOKS}", file, delete, _WEBHOOKS
+        ),
         shell_text("{} clusterrolebinding,clusterrole {}", delete, cluster_roles),
     ]
     if platform.has_admission_policies:

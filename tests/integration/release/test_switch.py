@@ -96,9 +96,11 @@ class Shell:
     def specs(self) -> dict[str, Any]:
         """Return the workloads, and everything that grants or limits a permission."""
         kinds = "daemonsets,deployments,roles,rolebindings,clusterroles,clusterrolebindings,validatingadmissionpolicies"
+        kinds += ",validatingwebhookconfigurations"
         specs = {}
         for item in self.get(kinds)["items"]:
-            specs[f"{item['kind']} {item['metadata']['name']}"] = [item.get(key) for key in ("spec", "rules", "subjects")]
+            name = f"{item['kind']} {item['metadata']['name']}"
+            specs[name] = [item.get(key) for key in ("spec", "rules", "subjects", "webhooks")]
         return specs
 
     def create_pool(self) -> None:
@@ -157,6 +159,21 @@ async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shel
 
     shell.run(f"kubectl delete daemonset,deployment -n {NAMESPACE} --all && kubectl apply -k manifests/overlays/recommended")
     assert shell.specs() == switched
+
+
+async def test_a_rollback_restores_metallbs_webhooks(shell: Shell) -> None:
+    webhook = {"name": "ipaddresspoolvalidationwebhook.metallb.io", "sideEffects": "None", "admissionReviewVersions": ["v1"]}
+    webhook["clientConfig"] = {"service": {"name": "metallb-webhook-service", "namespace": NAMESPACE, "path": "/pool"}}
+    configuration = {"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration"}
+    configuration |= {"metadata": {"name": "metallb-webhook-configuration"}, "webhooks": [webhook]}
+    shell.run("kubectl apply -f -", stdin=metallb_manifest.manifest(IMAGE))
+    shell.run("kubectl apply -f -", stdin=json.dumps(configuration))
+    shell.report_rollout()
+    metallbs = shell.specs()
+    plan = shell.run(PLAN)
+    shell.paste(block_in(plan), "bash")
+    shell.paste(rollback_in(plan), "bash")
+    assert shell.specs() == metallbs
 
 
 async def test_a_rollback_stops_without_its_file_and_the_plan_finishes_an_interrupted_one(shell: Shell) -> None:
