@@ -241,9 +241,9 @@ class NodeSpec(ApiStruct, frozen=True, kw_only=True):
     """The specification of a Node."""
 
     pod_cidr: str = msgspec.field(default="", name="podCIDR")
+    pod_cidrs: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
     unschedulable: bool = False
     taints: tuple[Taint, ...] | None = None
-    pod_cidrs: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
 
     @property
     def pod_networks(self) -> list[IPv4Network | IPv6Network]:
