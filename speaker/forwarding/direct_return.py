@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from itertools import islice
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from config.model import IPAddress, NodeName, ServiceKey
 from metallb_py.status.steering import DirectReturnStatus
 from speaker.decide.backlog import batch_size
 from speaker.decide.plan import NAMED_MAX, Plan
-from speaker.decide.shares import NO_RETURN_ROUTE, Shares
+from speaker.decide.shares import NO_RETURN_ROUTE, Shares, interned
 from speaker.decide.world import Service, World
 from speaker.forwarding.service_shares import NO_SHARES, ServiceShares, shares_of
 
@@ -45,7 +46,7 @@ class _ServicesOnIp(msgspec.Struct):
         While any of them waits, this node leaves its own share with the node that served it before (placement.py).
         """
         first = self.by_service[min(self.by_service)]
-        return replace(first, waiting=True) if self.waiting else first
+        return interned(replace(first, waiting=True)) if self.waiting else first
 
 
 def _affects_all_services(before: World, after: World) -> bool:
@@ -85,8 +86,8 @@ class DirectReturn:
         """Each Service's last result: the shares of its IPs, or the `obstacle` that says why it has none."""
         self._by_ip: dict[IPAddress, _ServicesOnIp] = {}
         """The same shares, filed by IP."""
-        self._touched_ips: dict[IPAddress, None] = {}
-        """The IPs whose entry in `_by_ip` may be newer than `shares`, as an ordered set."""
+        self._touched_ips: list[IPAddress] = []
+        """The IPs whose entry in `_by_ip` may be newer than `shares`."""
 
     def sync(self, world: World, decided: Collection[ServiceKey] | None = None) -> None:
         """Recompute the shares of the Services whose election was just `decided`, and of one batch of pending Services.
@@ -122,37 +123,42 @@ class DirectReturn:
         if after is not NO_SHARES:
             self._by_service[key] = after
         self._file_by_ip(key, service, before, after)
-        if after != before:
+        has_report = before.reported_here or after.reported_here or after.warning
+        if has_report and after != before:
             self._report(key, before, after)
 
     def _file_by_ip(self, key: ServiceKey, service: Service | None, before: ServiceShares, after: ServiceShares) -> None:
         """Replace a Service's entries in `_by_ip`. `service` is None if it has been deleted."""
         for ip in before.by_ip:
-            del self._by_ip[ip].by_service[key]
-            self._by_ip[ip].waiting.discard(key)
+            on_ip = self._by_ip[ip]
+            del on_ip.by_service[key]
+            on_ip.waiting.discard(key)
         waits = service is not None and bool(after.by_ip) and self._waits_for_proxy(service)
         for ip, shares in after.by_ip.items():
             on_ip = self._by_ip.setdefault(ip, _ServicesOnIp())
             on_ip.by_service[key] = shares
             if waits:
                 on_ip.waiting.add(key)
-        self._touched_ips |= dict.fromkeys((*before.by_ip, *after.by_ip))
+        self._touched_ips += before.by_ip | after.by_ip
 
     def _merge_ips(self) -> None:
-        """Update `shares` for the touched IPs. Readers detect a change by identity, so equal values keep their old objects."""
-        if not self._touched_ips:
-            return
-        shares = dict(self.shares)
-        for ip in self._touched_ips:
-            on_ip = self._by_ip[ip]
-            if not on_ip.by_service:
-                del self._by_ip[ip]
-                shares.pop(ip, None)
-            elif shares.get(ip) != on_ip.merged():
-                shares[ip] = on_ip.merged()
-        if any(shares.get(ip) is not self.shares.get(ip) for ip in self._touched_ips):
-            self.shares = shares
-        self._touched_ips = {}
+        """Update `shares` for the touched IPs. Readers detect a change by identity, so the first one copies the mapping."""
+        touched = self._touched_ips
+        self._touched_ips = []
+        shares = None
+        for ip in touched:
+            on_ip = self._by_ip.get(ip)
+            merged = on_ip.merged() if on_ip is not None and on_ip.by_service else None
+            if merged is None:
+                self._by_ip.pop(ip, None)
+            if merged is self.shares.get(ip):
+                continue
+            if shares is None:
+                shares = self.shares = dict(self.shares)
+            if merged is None:
+                del shares[ip]
+            else:
+                shares[ip] = merged
 
     def _waits_for_proxy(self, service: Service) -> bool:
         """Return whether this node's kube-proxy has yet to catch up with a Service, so that connections could fail here."""
@@ -176,16 +182,15 @@ class DirectReturn:
 
     def status(self) -> DirectReturnStatus:
         """Return, for /status, each node's fraction of each IP's connections, and why annotated Services are not divided."""
-        obstacles: dict[str, str] = {}
-        without_return_route = set()
-        for key, service_shares in self._by_service.items():
-            without_return_route |= service_shares.without_return_route()
-            if service_shares.obstacle:
-                obstacles[key] = service_shares.obstacle
+        obstacles: dict[str, str] = {key: result.obstacle for key, result in self._by_service.items() if result.obstacle}
+        ratios: dict[str, Mapping[Any, float]] = {}
+        left_out: dict[str, Mapping[str, str]] = {}  # The nodes that get no share, each with the reason.
+        without_return_route: set[tuple[str, int]] = set()
+        for ip, shares in self.shares.items():
+            text = str(ip)
+            ratios[text] = shares.ratios
+            left_out[text] = dict(islice(shares.left_out.items(), NAMED_MAX))
+            without_return_route.update((node, ip.version) for node, why in shares.left_out.items() if why == NO_RETURN_ROUTE)
         return DirectReturnStatus(
-            obstacles=obstacles,
-            no_return_route=sorted({(node, ip.version) for ip, node in without_return_route}),
-            shares={str(ip): dict(shares.ratios.items()) for ip, shares in self.shares.items()},
-            # The nodes that get no share, each with the reason.
-            left_out={str(ip): dict(islice(shares.left_out.items(), NAMED_MAX)) for ip, shares in self.shares.items()},
+            obstacles=obstacles, no_return_route=sorted(without_return_route), shares=ratios, left_out=left_out
         )

@@ -86,7 +86,7 @@ class SteeringMetrics:
         self.shares = Gauge(
             "metallb_speaker_direct_server_return_share_ratio",
             "Share of an IP's new connections that a node serves. "
-            "Exported by the announcing node, or with BGP by one node per segment.",
+            "Exported by the announcing node, or with BGP by one node per segment. Only for Services with the annotation.",
             ["service", "ip", "serving_node"],
             registry=registry,
         )

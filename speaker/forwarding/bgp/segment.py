@@ -15,10 +15,13 @@ from speaker.layer2 import arrival
 
 
 def is_routed(pool: PoolName, config: Config) -> bool:
-    """Return whether BGP advertises a pool, and layer 2 does not announce it."""
-    if any(pool in advertisement.pools for advertisement in config.l2_advertisements):
-        return False
+    """Return whether BGP advertises a pool."""
     return any(pool in advertisement.pools for advertisement in config.bgp_advertisements)
+
+
+def is_announced(pool: PoolName, config: Config) -> bool:
+    """Return whether layer 2 announces a pool. It may be routed as well."""
+    return any(pool in advertisement.pools for advertisement in config.l2_advertisements)
 
 
 def router_links(pool: PoolName, world: World) -> list[Link]:

@@ -18,7 +18,7 @@ RoutedPools: TypeAlias = frozenset[tuple[PoolName, int]]
 
 
 def routed_pools(service: Service, cluster: Cluster) -> RoutedPools:
-    """Return the pool and IP versions of a Service, if it asks for direct server return and only BGP advertises it."""
+    """Return the pool and IP versions of a Service, if it asks for direct server return by the rules of BGP."""
     pool = routed_pool(service, cluster) if service.direct_return == "true" else None
     if not pool:
         return frozenset()
