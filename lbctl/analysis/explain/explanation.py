@@ -519,7 +519,7 @@ def _chain(
     steps += _bgp_steps(key, announcing_nodes, facts)
     steps += _health_steps(key, announcing_nodes, facts)
     announcing = announcing_nodes.nodes
-    if announcing and not announcing_nodes.layer2:
+    if announcing_nodes.routers:
         shares = steering.bgp_share_notes(key, address.addresses, facts)
     else:
         shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)

@@ -124,7 +124,7 @@ class NodeLoss:
         has_udp_flows = any(port != DNS_PORT for port in service.udp_ports)
         yield self._site.features.detection
         is_layer2 = self._announcers[service.key].layer2 is not None
-        is_outbid = service.key in self._site.outbidding.services and not is_layer2
+        is_outbid = service.key in self._site.outbidding.services
         if service.direct_return and not is_outbid:
             yield Cause(limits.FORWARDED, f"{name} has direct server return")
         elif has_udp_flows and (is_outbid or is_layer2):
