@@ -76,6 +76,7 @@ def _measure(setup: Setup, dimension: Dimension, options: argparse.Namespace) ->
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
     arguments.add_selection(parser, "--only", [dimension.name for dimension in DIMENSIONS])
+    arguments.add_selection(parser, "--daemons", [setup.name for setup in SETUPS])
     parser.add_argument("--nodes", type=int, choices=range(1, 20_001), metavar="..20000", help="measure one cluster instead")
     parser.add_argument("--services", type=int, choices=range(30_001), metavar="..30000", default=5000, help="in that cluster")
     arguments.add_runs(parser)
@@ -92,6 +93,7 @@ def run(options: argparse.Namespace) -> bool:
         chosen = [dimension for dimension in DIMENSIONS if dimension.name in options.only]
         if options.nodes:
             chosen = [more_nodes(options.services)]
-        results = [_measure(setup, dimension, options) for dimension in chosen for setup in SETUPS]
+        setups = [setup for setup in SETUPS if setup.name in options.daemons]
+        results = [_measure(setup, dimension, options) for dimension in chosen for setup in setups]
     print(f"\n{load}")
     return all(results)

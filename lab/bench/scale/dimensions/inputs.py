@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any, Final, TypeAlias
 
 from config.model import NodeName
-from config.rules import DIFFERENT_PODS, OWN_PREFIX
+from config.rules import DIFFERENT_PODS, OWN_PREFIX, ROUTE_FAILOVER
 from speaker.decide.election import elect
 from speaker.decide.shares import DIRECT_RETURN
 
@@ -27,6 +27,8 @@ VICTIM, ME, THIRD = NODES
 SURVIVORS: Final = (ME, THIRD)
 ENDPOINTS_PER_SLICE: Final = 100
 _MORE_NODES: Final = LAN[8192]
+_FIRST_WORKER: Final = 25
+"""With these names, the measured speaker is one of the few among 50 that take over a part of the victim's share."""
 _PODS: Final = IPv4Address("10.64.0.1")
 _SHARED: Final = {"metallb.io/allow-shared-ip": "games"}
 _DIRECT: Final = {DIRECT_RETURN: "true"}
@@ -100,11 +102,14 @@ def _slice(key: str, nodes: Sequence[NodeName] = NODES, *, ports: Sequence[int] 
     return document
 
 
-def cluster(*, bgp: bool) -> Burst:
+def cluster(*, bgp: bool, route_failover: bool = False) -> Burst:
     """Return the Nodes, a configuration for one mode, and a Service in a namespace of its own."""
     pool = _document("metallb.io/v1beta1", "IPAddressPool", NAMESPACE, "default", spec={"addresses": [str(POOL)]})
     peers = [_peer(0)] if bgp else []
-    return [*map(_node, NODES), pool, _advertisement("default", bgp=bgp), *peers, *small_service(0, SURVIVORS)]
+    advertisement = _advertisement("default", bgp=bgp)
+    if route_failover:
+        advertisement["metadata"]["annotations"] = {ROUTE_FAILOVER: "true"}
+    return [*map(_node, NODES), pool, advertisement, *peers, *small_service(0, SURVIVORS)]
 
 
 def small_service(version: int, pods_on: Sequence[NodeName]) -> Burst:
@@ -113,6 +118,11 @@ def small_service(version: int, pods_on: Sequence[NodeName]) -> Burst:
     service["metadata"]["labels"] = {"version": str(version)}
     extra_pods = [ME] if version % 2 else []
     return [service, _slice("shop/web", [*pods_on, *extra_pods])]
+
+
+def local_service(pods_on: Sequence[NodeName]) -> Burst:
+    """Return a Local Service, whose shares follow its Pods."""
+    return [_service("shop/local", POOL[2], local=True), _slice("shop/local", pods_on)]
 
 
 def _nodes_of(pods: int) -> list[NodeName]:
@@ -189,7 +199,8 @@ def more_nodes(services: int) -> Dimension:
     """Return the dimension of Nodes, each with a speaker, beside so many Services."""
 
     def documents(count: int) -> Burst:
-        return [_node(NodeName(f"worker-{number}")) for number in range(count)] + _separate(services)
+        numbers = range(_FIRST_WORKER, _FIRST_WORKER + count - len(NODES))
+        return [_node(NodeName(f"worker-{number}")) for number in numbers] + _separate(services)
 
     return _at_once(f"Nodes with {services} Services", 5, documents)
 

@@ -17,7 +17,7 @@ import msgspec
 
 from config.model import NodeName
 from lab.bench.scale.dimensions import inputs
-from lab.bench.scale.dimensions.daemons import Controller, Daemon, Speaker
+from lab.bench.scale.dimensions.daemons import AnsweredSpeaker, Controller, Daemon, Speaker
 from lab.bench.scale.dimensions.inputs import NODES, SURVIVORS, Burst, Dimension
 from lab.bench.scale.dimensions.loop import Meter, MeteredLoop
 from metallb_py.kube.auth import Access, Credentials
@@ -57,6 +57,7 @@ class Setup:
     name: str
     bgp: bool
     create: Callable[[KubeClient], Daemon]
+    route_failover: bool = False
 
 
 SETUPS: Final = (
@@ -65,6 +66,7 @@ SETUPS: Final = (
     Setup("default, BGP", True, lambda client: Speaker(client, recommended=False)),
     Setup("recommended, layer 2", False, lambda client: Speaker(client, recommended=True)),
     Setup("recommended, BGP", True, lambda client: Speaker(client, recommended=True)),
+    Setup("recommended, route failover", True, AnsweredSpeaker, route_failover=True),
 )
 
 
@@ -134,7 +136,7 @@ def running(setup: Setup, meter: Meter) -> Iterator[Run]:
         tasks = [asyncio.ensure_future(task(), loop=loop) for task in daemon.tasks]
         try:
             run = Run(loop, daemon)
-            run.put(inputs.cluster(bgp=setup.bgp))
+            run.put(inputs.cluster(bgp=setup.bgp, route_failover=setup.route_failover))
             run.wait()
             yield run
             for task in tasks:

@@ -1,6 +1,7 @@
 """No input of one namespace slows the daemons down. Work is counted in function calls, so the host's load plays no part."""
 
 import sys
+from contextlib import contextmanager
 from functools import cache
 
 import pytest
@@ -86,6 +87,64 @@ def test_the_measured_speaker_announces_shares_and_steers(setup):
         routed = [key for key, decision in speaker.bgp.announcer.table.decisions.items() if decision.offers]
         announced = speaker.context.plan.services_at(inputs.FIRST_IP)
         assert len({*routed, *announced} - {"shop/web"}) == 120
+
+
+@contextmanager
+def with_route_failover(nodes, services):
+    """Run a speaker until the drains with which shares begin have ended. Its meter counts calls."""
+    (burst,) = inputs.more_nodes(services).bursts(nodes, True)
+    counters = []
+
+    def calls_so_far():
+        return sum(counter() for counter in counters)
+
+    with measure.running(SETUPS["recommended, route failover"], calls_so_far) as run:
+        run.put(burst)
+        run.wait(2 * measure.SETTLE_S)
+        state = run.daemon.speaker.steering.steering.forwarding.forwarder.state
+        assert (len(state.loaded.in_effect), state.review.draining) == (services + 1, {})
+        with counting_calls() as counter:
+            counters.append(counter)
+            yield run, state
+
+
+def test_with_route_failover_a_changed_service_reviews_only_its_own_ip():
+    def calls(services):
+        with with_route_failover(3, services) as (run, state):
+            policies = state.policies
+            same_shares = sum(run.put(inputs.small_service(1, inputs.SURVIVORS)))
+            assert state.policies == policies
+            local = inputs.local_service(inputs.NODES)
+            run.put(local)
+            run.wait()
+            policies = state.policies
+            new_shares = sum(run.put(inputs.local_service(inputs.SURVIVORS)) + run.wait())
+            assert sum(state.policies[ip] is not policy for ip, policy in policies.items()) == 1
+            return same_shares, new_shares
+
+    few, many = calls(20), calls(220)
+    assert many[0] < 1.05 * few[0]
+    # Each load of the table writes all IPs out once, which takes a few calls for each.
+    assert (many[1] - few[1]) / 200 < 150
+
+
+@system
+def test_with_route_failover_a_death_costs_each_service_the_same_among_many_nodes():
+    def calls(nodes, services):
+        with with_route_failover(nodes, services) as (run, state):
+            held_before = state.placement.rings[inputs.FIRST_IP].held_by(inputs.ME)
+            turns = run.lose_node([])
+            assert state.placement.rings[inputs.FIRST_IP].held_by(inputs.ME) - held_before
+            assert len({id(rings.map) for rings in state.placement.rings.values()}) == 1
+            assert len(set(map(id, state.loaded.in_effect.values()))) == 1
+            return sum(turns)
+
+    def per_service(nodes):
+        calls(nodes, 1)  # This fills the caches of the process.
+        # Both numbers of Services fit into one batch, so the table is loaded equally often.
+        return (calls(nodes, 25) - calls(nodes, 5)) / 20
+
+    assert per_service(50) < 1.5 * per_service(3)
 
 
 def test_a_service_over_a_limit_keeps_its_ip_and_gets_an_event():
