@@ -1,7 +1,7 @@
-about: A node's link fails one way soon after it has paused. Detection is slower then, and misses the limit by 0.6 s.
+about: A node's link fails one way soon after it has paused. Detection is slower then, and misses the limit by about half a second.
 fails_with: 'one-way link: layer 2 requests fail'
 sequential: true
-seed: 5373098
+seed: 5373100
 layout:
   nodes: 3
   recommended: true
