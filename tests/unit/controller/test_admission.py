@@ -144,6 +144,23 @@ class TestAdvertisements:
         verdict = admit(a_document("BGPAdvertisement", "ad", communities=["1:2:3"]))
         assert "invalid community format: 1:2:3" in verdict.message
 
+    def test_an_edit_cannot_misspell_a_community(self) -> None:
+        names = a_document("Community", "names", communities=[{"name": name, "value": "1:1"} for name in ("lan", "vpn")])
+        old = a_document("BGPAdvertisement", "ad", communities=["lan"])
+        assert admit(a_document("BGPAdvertisement", "ad", communities=["vpn"]), names, old=old) == ALLOWED
+        verdict = admit(a_document("BGPAdvertisement", "ad", communities=["vnp"]), names, old=old)
+        assert not verdict.allowed
+        assert "vnp" in verdict.message
+
+    def test_an_edit_cannot_remove_a_community_that_is_in_use(self) -> None:
+        def names(*defined: str) -> dict[str, Any]:
+            return a_document("Community", "names", communities=[{"name": name, "value": "1:1"} for name in defined])
+
+        using = a_document("BGPAdvertisement", "ad", communities=["lan"])
+        waiting = a_document("BGPAdvertisement", "other", communities=["later"])
+        assert admit(names("lan"), using, waiting, old=names("lan", "vpn")) == ALLOWED
+        assert not admit(names("vpn"), using, waiting, old=names("lan", "vpn")).allowed
+
     def test_local_pref_conflicts_depend_on_selected_nodes(self) -> None:
         def ad(name: str, host: str, preference: int) -> dict[str, Any]:
             return a_document("BGPAdvertisement", name, localPref=preference, nodeSelectors=[{"matchLabels": {"host": host}}])
