@@ -102,7 +102,7 @@ def test_the_last_two_builds_stay_pinned():
     assert pinned_tags() == {users_own, previous, new}
     destination.keep_builds(new, new)
     assert pinned_tags() == {users_own, previous, new}
-    destination.keep_builds(new, broken)  # As one that an earlier release imported without a pin.
+    destination.keep_builds(new, broken)  # As one that was imported without a pin.
     assert pinned_tags() == {users_own, broken, new}
 
 
