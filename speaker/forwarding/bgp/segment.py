@@ -7,10 +7,14 @@ addresses them by MAC address, which cannot cross a router.
 
 from __future__ import annotations
 
-from config.model import Config, Peer, PoolName
+from collections.abc import Collection
+from functools import lru_cache
+
+from config.model import Config, IPAddress, Peer, PoolName
+from config.networks import Network
 from config.selectors import selects
 from speaker.decide import interfaces
-from speaker.decide.world import Link, Node, World
+from speaker.decide.world import Cluster, Link, Node, World
 from speaker.layer2 import arrival
 
 
@@ -22,6 +26,21 @@ def is_routed(pool: PoolName, config: Config) -> bool:
 def is_announced(pool: PoolName, config: Config) -> bool:
     """Return whether layer 2 announces a pool. It may be routed as well."""
     return any(pool in advertisement.pools for advertisement in config.l2_advertisements)
+
+
+def is_on_network_without_router(addresses: Collection[IPAddress], pool: PoolName, cluster: Cluster) -> bool:
+    """Return whether a Service's IPs are in subnets of the nodes, none of which has a BGP router of their pool."""
+    subnets = [subnet for subnet in _node_subnets(cluster) if any(address in subnet for address in addresses)]
+    if not subnets:
+        return False
+    routers = [peer.address for peer in _peers_of_pool(pool, cluster.config) if peer.address is not None]
+    return not any(router in subnet for router in routers for subnet in subnets)
+
+
+@lru_cache(maxsize=2)  # A Cluster is compared by identity.
+def _node_subnets(cluster: Cluster) -> frozenset[Network]:
+    """Return the subnets that the speakers report. A node that lacks one must come to the same result as the others."""
+    return frozenset(own.network for health in cluster.health.values() for own in health.addresses)
 
 
 def router_links(pool: PoolName, world: World) -> list[Link]:
