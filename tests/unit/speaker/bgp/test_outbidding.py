@@ -245,6 +245,12 @@ def test_only_routes_with_route_failover_are_worth_outbidding(annotated):
     assert not a_table(cluster, [])[0].has_failover_routes("r")
 
 
+def test_a_route_that_loses_route_failover_is_no_longer_worth_outbidding():
+    table, _ = a_table(with_peer(a_cluster(an_ad(route_failover=True))), [web()])
+    table.adopt(decide(web(), with_peer(a_cluster(an_ad())), ME))
+    assert not table.has_failover_routes("r")
+
+
 def test_a_new_med_reaches_many_routes_in_batches():
     count = MED_UPDATES_PER_BATCH + 50
     services = [a_service(f"s{number}", address=str(ip_address("198.51.100.0") + number)) for number in range(count)]
