@@ -73,7 +73,7 @@ class Review:
         placement = self._placement
         peers.refresh()
         self._follow_peers(peers, cut_off=cut_off)
-        placement.mark_stale([ip for ip, due_at in self._due_at.items() if now >= due_at])
+        self._follow_deadlines(now)
 
         with_new_fault = set()
         intern_once = cache(interned)  # It saves comparing each policy with an equal one in depth.
@@ -94,6 +94,13 @@ class Review:
             self._file_drains(address, rings, peers)
             del placement.stale[address]
         return with_new_fault
+
+    def _follow_deadlines(self, now: float) -> None:
+        """Mark the IPs as stale whose deadline has come. Each is marked only once, although it may wait for many steps."""
+        due = [ip for ip, due_at in self._due_at.items() if now >= due_at]
+        self._placement.mark_stale(due)
+        for address in due:
+            del self._due_at[address]
 
     def _follow_peers(self, peers: PeerStatus, *, cut_off: bool) -> None:
         """Mark the draining IPs as stale if a node in their rings has come or gone since the last step."""
