@@ -88,7 +88,7 @@ def test_a_switch_and_the_printed_rollback_keep_all_ips(tmp_path: Path) -> None:
         "kubectl apply -k manifests/overlays/recommended",
         "kubectl rollout status daemonset/speaker -n metallb-system",
         "lbctl migrate plan | sed -n '/^To roll back:/,/^$/p' | grep '^  ' > ~/rollback.sh",
-        "cp ~/metallb-native.yaml ~/$(grep -o 'metallb-rollback-.*yaml' ~/rollback.sh)",
+        "cp ~/metallb-native.yaml ~/$(grep -o 'metallb-rollback-[0-9a-f]*.yaml' ~/rollback.sh | sort -u)",
         "(cd ~ && . ./rollback.sh)",
     )
     old_configuration = Step("kubectl apply -f tests/unit/lbctl/migrate/files/metallb-layer2.yaml", "...")
