@@ -87,7 +87,7 @@ def test_a_speaker_predicts_the_majority_without_any_vote(size: int, dead: int, 
     assert speaker.quorum.expects_majority(0) == expected
 
 
-def test_a_vote_has_the_form_that_released_speakers_read() -> None:
+def test_a_vote_has_the_form_that_the_previous_release_reads() -> None:
     one = Speaker()
     lose(one, "n3", HostState.UNCONFIRMED)
     payload = b'{"kind":"lb.metallb-py.io/host-vote/v1","voter":"n1","node":"n3","host":"unknown"}'
