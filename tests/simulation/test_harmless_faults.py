@@ -8,6 +8,7 @@ import pytest
 from lab.clients.kubectl import custom_resource
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
+from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
@@ -329,7 +330,7 @@ def test_speakers_that_start_together_announce_each_ip_only_where_it_stays(absen
         for node in controls.nodes[absent:]:
             await controls.start_speaker(node)
             await asyncio.sleep(2)
-        await asyncio.sleep(1.5)
+        await asyncio.sleep(1.5 + CONFLICT_DETECTION_SCHEDULE.max_duration_s)  # No node has announced these IPs yet.
         assert owners.current.keys() == owners.home.keys()
         assert owners.homes_left() == {node.name for node in controls.nodes[:absent]}
 
