@@ -60,7 +60,7 @@ class DirectReturn:
     The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to the forwarder.
 
     `is_ready` says whether the local kube-proxy serves a Service, and `warn` writes an Event.
-    The labels of `gauge` are a Service, an IP and a node. With `strict_network`, no Service gets shares, and each is told why.
+    The labels of `gauge` are a Service, an IP and a node.
     """
 
     def __init__(
@@ -69,8 +69,6 @@ class DirectReturn:
         is_ready: Callable[[Service], bool],
         warn: Callable[[ServiceKey, str, str], None],
         gauge: Gauge,
-        *,
-        strict_network: bool = False,
     ) -> None:
         self.shares: Mapping[IPAddress, Shares] = {}
         """The shares of each IP. The mapping, and each value, stays the same object until its content changes."""
@@ -80,7 +78,6 @@ class DirectReturn:
         self._is_ready = is_ready
         self.warn = warn
         self._gauge = gauge
-        self._strict_network = strict_network
         self._world = World(NodeName(""))
         self._by_service: dict[ServiceKey, ServiceShares] = {}
         """Each Service's last result: the shares of its IPs, or the `obstacle` that says why it has none."""
@@ -115,10 +112,7 @@ class DirectReturn:
     def _update(self, key: ServiceKey) -> None:
         """Recompute one Service's shares, update the index by IP, and report a change."""
         service = self._world.services.get(key)
-        if service is None:
-            after = NO_SHARES
-        else:
-            after = shares_of(service, self._plan, self._world, strict_network=self._strict_network)
+        after = NO_SHARES if service is None else shares_of(service, self._plan, self._world)
         before = self._by_service.pop(key, NO_SHARES)
         if after is not NO_SHARES:
             self._by_service[key] = after

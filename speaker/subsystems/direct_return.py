@@ -58,7 +58,6 @@ class DirectReturnSubsystem:
                 self._proxy_gate.ask,
                 self._api.l2_status.warn,
                 context.metrics.steering.shares,
-                strict_network=context.settings.strict_network,
             )
         self._part.sync(self._api.observer.world, decided)
 

@@ -20,9 +20,7 @@ IPS = (
     Ip(host=66, mode="layer2", policy="Cluster", workloads=("dns",)),
 )
 LAYOUT = Layout(nodes=3, recommended=True, ips=IPS, inside_clients=("n2",), control_plane=("n1",))
-STRICT = replace(LAYOUT, strict_network=True)
-
-in_both_networks = pytest.mark.parametrize("layout", [LAYOUT, STRICT], ids=["usual", "strict"])
+WITHOUT_BRIDGE = replace(LAYOUT, pod_cidr_unused=True)
 
 
 @pytest.fixture(autouse=True)
@@ -95,8 +93,7 @@ def test_a_kept_redirect_follows_a_rolling_update_that_the_ingress_controller_mi
     run(script)
 
 
-@in_both_networks
-def test_a_pod_without_a_service_gets_the_connections_to_a_reused_ip(layout):
+def test_a_pod_without_a_service_gets_the_connections_to_a_reused_ip():
     async def script(site):
         await site.reboot_server()
         await asyncio.sleep(40)
@@ -107,7 +104,7 @@ def test_a_pod_without_a_service_gets_the_connections_to_a_reused_ip(layout):
         assert site.reached_at_lost_ip() is newcomer
         assert {upstream.send().pod for upstream in pooled} == {newcomer}
 
-    run(script, layout)
+    run(script)
 
 
 def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_ip():
@@ -125,10 +122,10 @@ def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_i
     run(script)
 
 
-@pytest.mark.parametrize("layout", [LAYOUT, replace(STRICT, pod_cidr_unused=True)], ids=["policy", "strict-without-bridge"])
+@pytest.mark.parametrize("layout", [LAYOUT, WITHOUT_BRIDGE], ids=["policy", "without-bridge"])
 def test_an_endpoint_slice_reveals_a_reused_ip_without_pings(layout):
     async def script(site):
-        if not layout.strict_network:
+        if not layout.pod_cidr_unused:
             site.server.quirks.ping_policy = "drop"
         site.cluster.power_off(site.server)
         await asyncio.sleep(60)
@@ -146,18 +143,7 @@ def test_an_endpoint_slice_reveals_a_reused_ip_without_pings(layout):
     run(script, layout)
 
 
-def test_a_strict_network_keeps_its_redirects_and_no_booted_node_passes_a_ping_on():
-    async def script(site):
-        await site.reboot_server()
-        await site.wait_for_api()
-        await site.assert_nothing_fails(30)
-        assert site.reached_at_lost_ip() is not site.lost
-
-    run(script, STRICT)
-
-
-@in_both_networks
-def test_a_paused_node_without_a_speaker_gets_its_clients_back(layout):
+def test_a_paused_node_without_a_speaker_gets_its_clients_back():
     async def script(site):
         site.stage.world.spawn(site.stage.play(story.ReplaceSpeaker(node="n1", seconds=90)))
         await asyncio.sleep(10)
@@ -165,7 +151,7 @@ def test_a_paused_node_without_a_speaker_gets_its_clients_back(layout):
         await asyncio.sleep(2)
         assert site.reached_at_lost_ip() is site.lost
 
-    run(script, replace(layout, control_plane=()))
+    run(script, replace(LAYOUT, control_plane=()))
 
 
 def test_redirected_connections_keep_their_grace_period_after_a_pause_without_pings():
@@ -179,7 +165,7 @@ def test_redirected_connections_keep_their_grace_period_after_a_pause_without_pi
         assert replacements
         assert [upstream.send().pod for upstream in pooled] == replacements
 
-    run(script, replace(STRICT, control_plane=(), pod_cidr_unused=True))
+    run(script, replace(WITHOUT_BRIDGE, control_plane=()))
 
 
 def test_a_speaker_that_cannot_ping_keeps_no_pod_ip_redirected_and_says_so_once(monkeypatch):

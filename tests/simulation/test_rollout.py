@@ -88,9 +88,7 @@ def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on()
     run(LAYOUT, script)
 
 
-@pytest.mark.parametrize(
-    "flags", [(), ("--strict-network",), ("--disable-stand-in",)], ids=["stand-in", "strict", "no stand-in"]
-)
+@pytest.mark.parametrize("flags", [(), ("--disable-stand-in",)], ids=["stand-in", "no stand-in"])
 def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted(flags):
     async def script(controls):
         control_plane = controls.cluster.control_plane
@@ -163,12 +161,11 @@ async def router_goes_down_for_everybody(controls):
 
 
 @pytest.mark.parametrize("fault", [router_never_accepts_one_node, peer_was_never_valid, router_goes_down_for_everybody])
-@pytest.mark.parametrize("flags", [(), ("--strict-network",)], ids=["stand-in", "strict"])
-def test_rollout_completes_if_it_loses_no_session(fault, flags):
+def test_rollout_completes_if_it_loses_no_session(fault):
     async def script(controls):
         await fault(controls)
         await start_rollout(controls)
         await controls.wait_for_pods()
         assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
 
-    run(LAYOUT, script, flags=flags)
+    run(LAYOUT, script)

@@ -33,7 +33,6 @@ GRACEFUL_WITH_BFD = Ip(host=73, mode="bgp-graceful-bfd", policy="Local", workloa
 INSTALLS = {
     "recommended": {"recommended": True},
     "basic": {"recommended": False},
-    "strict": {"recommended": True, "strict_network": True},
 }
 in_each_install = pytest.mark.parametrize("install", INSTALLS)
 VERDICTS_S = 6
@@ -121,7 +120,7 @@ def simulate(script, install="recommended", ip=LOCAL, nodes=3, *, annotated=True
 # A death.
 
 
-@pytest.mark.parametrize(("install", "limit_s"), [("recommended", 1.5), ("basic", 4.5), ("strict", 4.5)])
+@pytest.mark.parametrize(("install", "limit_s"), [("recommended", 1.5), ("basic", 4.5)])
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_the_router_leaves_a_dead_node_long_before_the_hold_time(install, limit_s, nodes):
     async def script(site):
@@ -366,7 +365,6 @@ def test_no_route_changes_while_only_a_speaker_is_gone(install, event):
     simulate(script, install, ip=GRACEFUL)
 
 
-@pytest.mark.parametrize("install", ["basic", "strict"])
 @pytest.mark.parametrize(
     ("ip", "event"),
     [
@@ -376,13 +374,13 @@ def test_no_route_changes_while_only_a_speaker_is_gone(install, event):
     ],
     ids=["bfd", "bfd and graceful restart", "shutdown"],
 )
-def test_a_node_whose_routes_are_gone_causes_no_second_rehash(install, ip, event):
+def test_a_node_whose_routes_are_gone_causes_no_second_rehash(ip, event):
     async def script(site):
         before = site.meds()["n2"]
         await site.stage.play(event)
         assert site.meds() == {"n2": before, "n3": before}
 
-    simulate(script, install, ip=ip)
+    simulate(script, "basic", ip=ip)
 
 
 # A node that is cut off from the others.
@@ -600,20 +598,18 @@ def test_adding_and_removing_the_annotation_fails_no_new_connection(install):
     assert [failure for failure in outcome.failures if failure.traffic.name != "OPEN_CONNECTION"] == []
 
 
-@pytest.mark.parametrize("install", ["basic", "strict"])
-def test_shares_that_nobody_asked_for_are_not_reported_as_missing(install):
+def test_shares_that_nobody_asked_for_are_not_reported_as_missing():
     async def script(site):
         assert speaker_on(site.node("n1")).report().direct_server_return.obstacles == {}
         assert site.lines("DirectServerReturnUnavailable") == []
 
-    simulate(script, install)
+    simulate(script, "basic")
 
 
 # A new speaker's first routes.
 
 
-@pytest.mark.parametrize("install", ["recommended", "strict"])
-def test_a_replacement_soon_after_a_boot_changes_no_route(install, monkeypatch):
+def test_a_replacement_soon_after_a_boot_changes_no_route(monkeypatch):
     monkeypatch.setattr(programs, "START_S", (0.0, 0.0))
     monkeypatch.setattr(programs, "DIAL_S", (0.0, 0.0))
 
@@ -626,4 +622,4 @@ def test_a_replacement_soon_after_a_boot_changes_no_route(install, monkeypatch):
         await asyncio.sleep(15)
         assert site.route_changes() == changes_before
 
-    simulate(script, install, ip=GRACEFUL, annotated=False)
+    simulate(script, "recommended", ip=GRACEFUL, annotated=False)

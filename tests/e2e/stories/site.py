@@ -77,8 +77,6 @@ class Site(harness.Site):
             self._move_proxy_ports()
         network.build(self, layout)
         components = ["recommended"] if layout.recommended else []
-        if layout.strict_network:
-            components.append("strict-network")
         apply_manifests(self, *components)
         self.user.patch("Deployment", "controller", {"spec": {"replicas": 0}}, namespace=SYSTEM)
         self.user.run("delete", "validatingwebhookconfigurations", "--all")

@@ -118,7 +118,6 @@ def _plainer_layout(story: Story) -> Iterator[Story]:
             plainer.append(replace(ip, mode="layer2"))
         for changed in plainer:
             yield _with_layout(story, ips=(*layout.ips[:index], changed, *layout.ips[index + 1 :]))
-    yield _with_layout(story, strict_network=False)
     yield _with_layout(story, route_failover=False)
     yield _with_layout(story, recommended=False)
 

@@ -129,7 +129,6 @@ class Cell:
     api_loss: ApiLoss = ApiLoss.NONE
     mark_withheld: bool = False
     """Whether fast failover lacks a majority, or spares the Pod because no other node can serve one of its `Local` IPs."""
-    strict_network: bool = False
     route_failover: bool = False
     reuses_ips: bool = False
     """Whether the node's Pods get each other's old IPs after the event."""
@@ -186,8 +185,7 @@ class Cell:
     @property
     def is_steered(self) -> bool:
         """Whether open connections survive when their traffic moves."""
-        forwards = self.recommended and not self.strict_network
-        return forwards and (self.mode.peer is None or self.direct)
+        return self.recommended and (self.mode.peer is None or self.direct)
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,11 +214,6 @@ def _has_no_substitute(cell: Cell) -> bool:
 def _needs_its_speaker(cell: Cell) -> bool:
     """Nobody answers ARP for a crashed speaker, and a shared IP moves to a node that serves only some of its Services."""
     return cell.only_node and cell.layer2 and (cell.new_client or cell.shares_ip)
-
-
-def _lacks_stand_in(cell: Cell) -> bool:
-    """Nobody answers ARP for the only node, and the others take a shared IP of which they serve a part, with BGP too."""
-    return cell.strict_network and cell.only_node and (cell.shares_ip or (cell.layer2 and cell.new_client))
 
 
 def _waits_for_hold_time(cell: Cell) -> bool:
@@ -293,7 +286,6 @@ LIMITS: Final = (
     Limit("Crashed Pod", [Disruption.POD_CRASH], 2, 2),
     # Speakers.
     Limit("Only speaker", _RESTARTS, 1, 1, _has_no_substitute, plus_length=True),
-    Limit("Only speaker, strict network", [Disruption.SPEAKER_REPLACED], 1, 1, _lacks_stand_in, plus_length=True),
     Limit("Stopped speaker", [Disruption.SPEAKER_STOP], 1, 1, lambda cell: cell.only_node, plus_length=True),
     Limit("Crashed speaker", [Disruption.SPEAKER_CRASH, Disruption.SPEAKER_HANG], 12, 12, lambda cell: cell.new_client),
     Limit("Crashed speaker, only node", [Disruption.SPEAKER_CRASH], 1, 1, _needs_its_speaker, plus_length=True),
@@ -310,7 +302,6 @@ LIMITS: Final = (
     Limit("Dead node", _NODE_LOST, 4, 1.5),
     Limit("Dead node, forwarded", _NODE_LOST, 4, 3, lambda cell: cell.direct or (cell.layer2 and cell.udp_flows)),
     Limit("Dead node, repeated", _NODE_LOST, 4, 4, lambda cell: cell.repeated),
-    Limit("Dead node, strict network", _NODE_LOST, 4, 4, lambda cell: cell.strict_network),
     Limit("Dead node, starved", [Disruption.STARVED_POWER_CUT], 5, 5),
     Limit("Dead node, BFD", _SESSION_LOST, _BFD_S, _BFD_S, lambda cell: cell.bfd),
     Limit("Dead node, no BFD", _SESSION_LOST, _HOLD_S, _HOLD_S, _waits_for_hold_time),

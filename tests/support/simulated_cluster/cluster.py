@@ -73,8 +73,6 @@ class Cluster:
         self.world = world
         self.layout = layout
         self._flags = [*(RECOMMENDED_FLAGS if layout.recommended else ()), *flags]
-        if layout.strict_network:
-            self._flags.insert(0, "--strict-network")
         self.nodes: dict[str, Node] = {}
         for name in layout.node_names:
             self.nodes[name] = Node(world, name, (FIRST, SECOND) if name in layout.second_network else (FIRST,))

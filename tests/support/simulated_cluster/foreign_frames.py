@@ -1,4 +1,4 @@
-"""Watches the nodes' switch ports for frames that a strict network forbids."""
+"""Watches the nodes' switch ports for frames that carry another host's address."""
 
 from __future__ import annotations
 

@@ -24,8 +24,6 @@ ONE_SERVER: Final = 0.5
 """How often such a site has a single server, as in stock k3s, although it has more than two nodes."""
 REUSED_IPS: Final = 0.2
 """How often a node's Pods get each other's old IPs after a boot."""
-STRICT_NETWORK: Final = 0.2
-"""How often a site has the setting for a strict network, with either install."""
 ROUTE_FAILOVER: Final = 0.5
 """How often a site with BGP has route failover."""
 SHARED_UPLINK: Final = 0.35
@@ -65,8 +63,6 @@ def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
     ingress_chance = random.Random(f"ingress {seed}")
     if ingress_chance.random() < INGRESS_SITE:
         layout = _with_ingress(layout, events, ingress_chance)
-    if random.Random(f"strict {seed}").random() < STRICT_NETWORK:
-        layout = replace(layout, strict_network=True)
     has_bgp = any(ip.mode in BGP_MODES for ip in layout.ips)
     if has_bgp and random.Random(f"route failover {seed}").random() < ROUTE_FAILOVER:
         layout = replace(layout, route_failover=True)
@@ -134,11 +130,8 @@ def name_of(generated: Story) -> str:
 
 
 def by_name(name: str, nodes: int = 0) -> Story | None:
-    """Return a story such as `sequential/17`, or `overlapping/17/default` with that install. `17` is `overlapping/17`.
-
-    The install `strict` is the recommended one with the setting for a strict network, which the other two lack.
-    """
-    match = re.fullmatch(r"(?:(sequential|overlapping|links)/)?(\d+)(?:/(default|recommended|strict))?", name)
+    """Return a story such as `sequential/17`, or `overlapping/17/default` with that install. `17` is `overlapping/17`."""
+    match = re.fullmatch(r"(?:(sequential|overlapping|links)/)?(\d+)(?:/(default|recommended))?", name)
     if match is None:
         return None
     kind, seed, install = match.groups()
@@ -148,7 +141,7 @@ def by_name(name: str, nodes: int = 0) -> Story | None:
         generated = generate(int(seed), nodes, sequential=kind == "sequential")
     if install is None:
         return generated
-    layout = replace(generated.layout, recommended=install != "default", strict_network=install == "strict")
+    layout = replace(generated.layout, recommended=install != "default")
     return replace(generated, layout=layout)
 
 

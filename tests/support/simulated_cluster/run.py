@@ -14,7 +14,6 @@ from typing import Any, Final
 import structlog
 
 from tests.support.simulated_cluster import clocks, report
-from tests.support.simulated_cluster.foreign_frames import ForeignFrames
 from tests.support.simulated_cluster.outcome import Finding, Outcome
 from tests.support.simulated_cluster.stage import Stage
 from tests.support.simulated_cluster.story import Layout, Story
@@ -69,7 +68,6 @@ async def _run(
     warm: bool,
 ) -> None:
     stage = Stage(world, layout, flags, outcome)
-    foreign_frames = ForeignFrames(stage.cluster).sent if layout.strict_network else []
     try:
         if warm:
             await stage.warm_up()
@@ -81,8 +79,6 @@ async def _run(
     for line in outcome.timeline:
         if line.logged and "Traceback" in line.text:
             outcome.add(Finding("an exception is raised", f"{line.source}: {line.text}", line.at))
-    for at, node, offence, cause in foreign_frames:
-        outcome.add(Finding(f"strict network: a node sends {offence}", f"{node}, by {cause}", at - stage.began_at))
     stage.clients.observer = None
     stage.cluster.packet_path.watcher = None
 

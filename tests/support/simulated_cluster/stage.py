@@ -88,7 +88,7 @@ class Stage:
     async def check_recovery(self) -> None:
         """Call it after the last repair or rollout."""
         layout = self.cluster.layout
-        if layout.strict_network and not layout.proxy_health_port:  # Nothing can show a booted node that it has its rules.
+        if not layout.recommended and not layout.proxy_health_port:  # Nothing can show a booted node that it has its rules.
             await asyncio.sleep(STARTUP_S)
         await asyncio.sleep(RECOVERY_S)
         for finding in await recovery.check(self.cluster, self.clients, self._now):

@@ -78,8 +78,6 @@ class Layout(_Data, frozen=True, kw_only=True):
     """The nodes with bursts of other traffic."""
     gateway_behind_uplink: bool = False
     """Whether r1 is with the nodes behind an uplink that fails, like a router VM. The clients are always on the other side."""
-    strict_network: bool = False
-    """Whether the speakers have the setting for a strict network. No node may then send a frame from another host's address."""
     route_failover: bool = False
     """Whether the BGPAdvertisements have that annotation."""
 
