@@ -61,8 +61,8 @@ class Site:
         assert failures[before:] == []
 
 
-def run(script, layout=LAYOUT):
-    outcome = run_script(layout, lambda stage: script(Site(stage)))
+def run(script, layout=LAYOUT, flags=()):
+    outcome = run_script(layout, lambda stage: script(Site(stage)), flags=flags)
     assert not outcome.findings
     return outcome
 
@@ -157,7 +157,7 @@ def test_a_paused_node_without_a_speaker_gets_its_clients_back():
 def test_redirected_connections_keep_their_grace_period_after_a_pause_without_pings():
     async def script(site):
         site.stage.world.spawn(site.stage.play(story.Pause(node="n1", seconds=6)))
-        await asyncio.sleep(2.5)
+        await asyncio.sleep(2.5)  # Slow detection has not set the Pods not ready yet.
         pooled = site.redirected_connections()
         replacements = [upstream.send().pod for upstream in pooled]
         assert await site.stage.world.until(lambda: site.reached_at_lost_ip() is site.lost, 5)
@@ -165,7 +165,7 @@ def test_redirected_connections_keep_their_grace_period_after_a_pause_without_pi
         assert replacements
         assert [upstream.send().pod for upstream in pooled] == replacements
 
-    run(script, replace(WITHOUT_BRIDGE, control_plane=()))
+    run(script, replace(WITHOUT_BRIDGE, control_plane=()), flags=["--ml-profile=patient"])
 
 
 def test_a_speaker_that_cannot_ping_keeps_no_pod_ip_redirected_and_says_so_once(monkeypatch):
