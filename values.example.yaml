@@ -4,12 +4,7 @@
 recommended:
   # Fast failover and traffic steering: docs/how-to/recommended-install.md. They need Kubernetes 1.30.
   # Fast failover needs at least three nodes, and traffic steering kube-proxy. Speakers get NET_ADMIN, and may set Pods to not ready.
-  # WARNING: speakers send test packets with a foreign source IP. Some hosting providers and switches disconnect a node
-  # for that. In such a network, see the next section.
   enabled: true
-
-# For a network that punishes foreign source addresses, uncomment the next line: docs/how-to/strict-network.md.
-#strictNetwork: {enabled: true}
 
 rbac:
   # Lets `lbctl explain` and `lbctl doctor` test your Services from the nodes.

@@ -84,7 +84,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
     planning.add_argument(
         "--image-repository", type=_repository, default="", metavar="NAME", help="your metallb-py image, without a tag"
     )
-    planning.add_argument("--strict-network", action="store_true", help="print the commands for a strict network")
     planning.add_argument(
         "--metallb-version", type=_version, metavar="VERSION", help="the MetalLB release that you run (default: detected)"
     )
@@ -188,7 +187,6 @@ def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace, conn
             connection=connection,
             nodes=migration.nodes,
             platform=migration.platform,
-            strict=options.strict_network,
         )
         speakers = migration.frr_k8s_speakers(release)
         yield node_by_node(plain, speakers, connection) if speakers else plain
@@ -201,7 +199,7 @@ def _switch_with_manifests(
     speakers = migration.applied
     if speakers is None or (migration.with_frr_k8s and not applied.is_paused(speakers)):
         return None
-    install = target.choose({}, migration.platform, strict=options.strict_network)
+    install = target.choose({}, migration.platform)
     controllers = [part for part in components([document.value for document in documents]) if part.name == "controller"]
     tolerations = [entry for controller in controllers for entry in controller.tolerations]
     commands = applied.switch(speakers, tolerations, install, options.image_repository, connection)

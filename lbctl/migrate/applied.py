@@ -123,9 +123,7 @@ def saved_file(speakers: Object) -> str:
 
 
 def _kustomization(install: Target) -> str:
-    if install.is_recommended:
-        return "manifests/overlays/recommended-strict" if install.is_strict else "manifests/overlays/recommended"
-    return "manifests/overlays/basic-strict" if install.is_strict else "manifests/"
+    return "manifests/overlays/recommended" if install.is_recommended else "manifests/"
 
 
 def _kubectl(connection: Mapping[str, str]) -> str:

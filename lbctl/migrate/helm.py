@@ -191,13 +191,10 @@ def upgrade(
     connection: Mapping[str, str],
     nodes: Sequence[Mapping[str, Any]] = (),
     platform: Platform | None = None,
-    strict: bool = False,
 ) -> Upgrade:
     """Return how to upgrade a release. `switches` are values to turn on, and `connection` lbctl's flags for the cluster."""
-    install = target.choose(release.values, platform or platforms.judge(nodes, None), strict=strict)
+    install = target.choose(release.values, platform or platforms.judge(nodes, None))
     wanted: dict[str, str | bool] = {}
-    if strict:
-        wanted[target.STRICT_NETWORK] = True
     if _renders_offline(release):
         wanted["naming"] = "metallb"
     wanted.update(dict.fromkeys(switches, True))

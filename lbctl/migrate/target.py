@@ -10,7 +10,6 @@ from lbctl.documents.trees import at
 from lbctl.platforms import Platform
 
 RECOMMENDED: Final = "recommended.enabled"
-STRICT_NETWORK: Final = "strictNetwork.enabled"
 WITHOUT_KUBE_PROXY: Final = "docs/networks/cni.md#without-kube-proxy"
 PERMISSIONS: Final = (
     "Speakers get NET_ADMIN, may read any Pod and set it to not ready, and may list Ingresses and HTTPRoutes "
@@ -24,8 +23,6 @@ class Target:
 
     obstacle: str
     """Why it is only the basic install; empty if it is the recommended one."""
-    is_strict: bool
-    """Whether the values or the user ask for the setting for a strict network."""
     platform: Platform
 
     @property
@@ -44,18 +41,11 @@ class Target:
                 yield f"Not checked: if Cilium 1.18 or older replaces kube-proxy, use the basic install ({WITHOUT_KUBE_PROXY})."
         else:
             yield f"This gives the basic install, whose outages are about as long as MetalLB's, because {self.obstacle}."
-        if not self.is_strict:
-            tests = "send test packets with a foreign source IP, and " if self.is_recommended else ""
-            yield (
-                f"WARNING: speakers {tests}answer ARP for each other. Some switches and hosting providers disconnect "
-                "a node for that. There, run this plan with --strict-network."
-            )
 
 
-def choose(values: Mapping[str, Any], platform: Platform, *, strict: bool = False) -> Target:
-    """Return the best install for a release's values on a platform. `strict` asks for the form for a strict network."""
-    is_strict = strict or at(values, STRICT_NETWORK, default=False)
-    return Target(_obstacle(values, platform), is_strict, platform)
+def choose(values: Mapping[str, Any], platform: Platform) -> Target:
+    """Return the best install for a release's values on a platform."""
+    return Target(_obstacle(values, platform), platform)
 
 
 def _obstacle(values: Mapping[str, Any], platform: Platform) -> str:

@@ -189,11 +189,6 @@ def users_state(cluster: Cluster) -> dict[str, object]:
     return {"ips": external_ips(cluster), "configuration": configuration(cluster), "values": release_values(cluster)}
 
 
-def speaker_flags(cluster: Cluster) -> set[str]:
-    (daemon_set,) = cluster.get("daemonsets", "-n", NAMESPACE)["items"]
-    return set(daemon_set["spec"]["template"]["spec"]["containers"][0]["args"])
-
-
 @pytest.mark.parametrize("installer", ["manifests", "helm"])
 def test_the_pasted_plan_switches_and_rolls_back_without_loss(
     empty_cluster: Cluster, ips: dict[str, str], clone: Clone
@@ -223,16 +218,8 @@ def test_the_pasted_plan_switches_and_rolls_back_without_loss(
         roll_out(cluster, clone, rollback_in(plan), METALLB_IMAGE)
     assert marked(cluster) == []
     assert "fast-failover" not in cluster.kubectl("get", "clusterrolebindings")
-    wait_for_usual_nodes(cluster, ips)
 
-    plan = printed_plan(clone, "--strict-network")
-    with losses(cluster, ips, "migration in the strict form") as strict_migration:
-        roll_out(cluster, clone, block_in(plan), ours)
-    assert {"--strict-network", "--fast-failover"} <= speaker_flags(cluster)
-    assert external_ips(cluster) == assigned
-
-    clone.shell(rollback_in(plan))  # The shared cluster's reset does not know the components' objects.
-    for rollout in (migration, rolling_back, strict_migration):
+    for rollout in (migration, rolling_back):
         assert max(rollout.values()) <= ROLLOUT_MAX_S
     assert max(power_cut.values()) <= POWER_CUT_MAX_S
 

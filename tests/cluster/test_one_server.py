@@ -40,8 +40,8 @@ LEASES = "lib/cni/networks/pods"
 
 
 @pytest.fixture
-def cluster(request, tmp_path_factory):
-    """A cluster of its own with one server, two agents and the recommended install. The parameter has more components."""
+def cluster(tmp_path_factory):
+    """A cluster of its own with one server, two agents and the recommended install."""
     if tuple(map(int, KUBERNETES.split("."))) < (1, 30):
         pytest.skip("ValidatingAdmissionPolicy needs Kubernetes 1.30")
     state = tmp_path_factory.mktemp("one-server")
@@ -49,7 +49,7 @@ def cluster(request, tmp_path_factory):
         binaries.traefik()
         cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, one_server=True, owner=os.getpid(), cni=CNI)
     try:
-        apply_manifests(cluster, "recommended", *getattr(request, "param", ()))
+        apply_manifests(cluster, "recommended")
         layer2 = (address_pool("default"), custom_resource("L2Advertisement", "default"))
         wait_for(lambda: cluster.apply(*layer2), "the webhook to accept the pool", retry=CommandError)
         yield cluster
@@ -167,7 +167,6 @@ def asking(paths):
 
 @long
 @pytest.mark.skipif(CNI is Cni.BRIDGE, reason="the bridge network forgets its leases in a boot")
-@pytest.mark.parametrize("cluster", [(), ("strict-network",)], ids=["usual", "strict"], indirect=True)
 def test_no_other_workload_answers_for_a_pod_that_reuses_a_lost_pods_ip(cluster):
     bed = Testbed(cluster, ["ingress"])
     add_newcomer(cluster)

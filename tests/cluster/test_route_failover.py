@@ -333,12 +333,7 @@ def test_ibgp_and_a_router_with_bfd_beside_it_and_a_change_of_the_annotation(clu
 
 
 @long
-@pytest.mark.parametrize(
-    "install",
-    ["basic", pytest.param("strict", marks=pytest.mark.components("recommended", "strict-network"))],
-)
-def test_without_forwarding_a_pause_breaks_nothing_and_a_dead_node_costs_the_slow_verdict(cluster, install):
-    print(f"install: {install}")
+def test_without_forwarding_a_pause_breaks_nothing_and_a_dead_node_costs_the_slow_verdict(cluster):
     with routed_site(cluster, Setup(Kind.FRR, ecmp=True), Setup(Kind.BIRD, ecmp=False)) as site:
         pause(site)
         cut_power(site, SLOW_S, has_shares=False, only="local")

@@ -27,8 +27,6 @@ def test_the_folders_kustomize_and_the_one_file_install_the_same() -> None:
     ("overlay", "components"),
     [
         ("recommended", ["recommended"]),
-        ("recommended-strict", ["recommended", "strict-network"]),
-        ("basic-strict", ["strict-network"]),
     ],
 )
 def test_an_overlay_is_the_basic_install_with_its_components(overlay: str, components: list[str], tmp_path: Path) -> None:

@@ -35,7 +35,6 @@ def check(options: Options) -> Delivery:
         "POOL": options.pool,
         "INGRESS": options.ingress,
         "VALUES": options.names_values,
-        "STRICT_NETWORK": options.strict_network,
     }
     for variable, is_set in unused.items():
         if is_set:

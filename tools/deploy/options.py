@@ -23,7 +23,6 @@ FLAGS: Final = {
     "nodes": "without a registry, copy the image to these SSH destinations",
     "pool": "create a layer 2 pool with these ranges or CIDRs",
     "ingress": "1 adds the bundled ingress-nginx",
-    "strict-network": "1 sends no frames from other hosts' addresses, for switches and providers that punish those",
     "values": f"the Helm values (default: {values.DEFAULT_FILE})",
     "context": "the kubeconfig context (default: the current one)",
     "skip-nodes": "go on without these nodes",
@@ -59,7 +58,6 @@ class Options:
     overwrite: Sequence[str]
     skip_trial: Sequence[str]
     skip_services: Sequence[str]
-    strict_network: bool = False
     image_only: bool = False
 
 
@@ -101,7 +99,6 @@ def parse(arguments: Sequence[str]) -> Options:
         overwrite=_words(given.overwrite),
         skip_trial=_nodes(given.skip_trial),
         skip_services=_words(given.skip_services),
-        strict_network=_switch("STRICT_NETWORK", given.strict_network),
     )
 
 

@@ -47,9 +47,6 @@ from tools.release.product import product
 
 DRAFT: Final = shell.WORK / "values.yaml"
 """Where a values file that is yet to be written lies during the checks."""
-PROBE_WARNING: Final = """\
-WARNING: with the recommended install, speakers send probes with a foreign source IP, for which some hosting providers and
-    switches disconnect a node. In such a network, press Ctrl-C during the build, and see docs/how-to/strict-network.md."""
 
 Destination = Registry | Ssh | LocalCluster
 
@@ -104,8 +101,6 @@ def _check(cluster: Cluster, options: Options) -> Plan:
     shell.step(installation.headline(release, product().version))
     identity = cluster.identity()
     users_values = values.read(options.values, release, identity)
-    if options.strict_network:
-        users_values = values.with_strict_network(users_values)
     store = records.store(users_values.file, identity)
     record = store.read()
     names_file_and_cluster = options.names_values and options.context
@@ -114,9 +109,6 @@ def _check(cluster: Cluster, options: Options) -> Plan:
         may_install = options.names_values or is_rebuilt
         values.require_same_cluster(users_values, release, identity, store.clusters(), may_install=may_install)
     merged = _merge(cluster, release, users_values, record, options.overwrite)
-    values.require_no_missed_strict_network(values.flattened(merged.values), users_values)
-    if options.strict_network:
-        values.require_strict_network(values.flattened(merged.values), users_values)
     rehearsal = _rehearse(cluster, release, users_values, merged, destination, wanted)
     for component, pod in rehearsal.pods.items():
         nodes.require_selected(wanted, component, pod["nodeSelector"])
@@ -295,9 +287,6 @@ def _rehearse(
     ignored.report(rehearsal.ignored, changed, file)
     for warning in rehearsal.warnings:
         shell.note(warning)
-    turns_recommended_on = settings.get("recommended.enabled") and "recommended.enabled" in changed
-    if turns_recommended_on and not settings.get(values.STRICT_NETWORK):
-        shell.note(PROBE_WARNING)
     return rehearsal
 
 

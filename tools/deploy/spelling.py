@@ -25,7 +25,7 @@ SYNONYMS: Final = {
     "VALUESFILE": "VALUES",
 }
 ORDINARY_WORDS: Final = frozenset({"CONTENT", "CTX", "VALUE"})
-CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS", "STRICT_NETWORK", "IMAGE_ONLY")
+CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS", "IMAGE_ONLY")
 """Without one of these, a run deploys something else. Without another, it stops or does the same."""
 
 
@@ -48,7 +48,9 @@ def require_known(typed: Iterable[str], known: Collection[str]) -> None:
         if name in known or FOR_OTHER_PROGRAMS.fullmatch(name):
             continue
         remedy = f"It takes {', '.join(known)}. Put a variable for another program before `make`."
-        if variable := meant(name, known):
+        if name == "STRICT_NETWORK":
+            remedy = "Omit it: speakers no longer send frames with other hosts' addresses."
+        elif variable := meant(name, known):
             remedy = f"Did you mean {variable}?"
         raise DeployError(f"make deploy has no variable {name}", remedy)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import difflib
 import hashlib
 import json
 import os
@@ -29,12 +28,6 @@ SET_BY_DEPLOY: Final = ("image.repository", "image.tag", "controller.imageNodes"
 CLUSTER_LINE: Final = "# make deploy created this file for the cluster "
 SIZE_MAX_MIB: Final = 1
 """Helm keeps the whole release in a Secret of that size, though compressed."""
-STRICT_NETWORK: Final = "strictNetwork.enabled"
-STRICT_SECTION: Final = """
-strictNetwork:
-  # Speakers send no frame from another host's address: docs/how-to/strict-network.md.
-  enabled: true
-"""
 
 Settings = dict[str, Any]
 """Values by their dotted names, such as speaker.logLevel."""
@@ -74,56 +67,6 @@ def read(file: Path, release: Release, identity: str) -> Values:
     except (OSError, UnicodeError) as error:
         start = f"run {_export_command(release, file)}" if release.exists else f"copy {EXAMPLE} there"
         raise DeployError(f"cannot read {file}: {error}", f"Correct VALUES, or {start}.") from None
-
-
-def with_strict_network(values: Values) -> Values:
-    """Add the setting for a strict network to a file that is yet to be written. A file that exists is the user's to edit."""
-    if not values.origin or "strictNetwork" in parse(values):
-        return values
-    return Values(values.file, values.text + STRICT_SECTION, values.origin)
-
-
-def require_strict_network(release_settings: Settings, values: Values) -> None:
-    """Raise DeployError if the release would not get the setting that STRICT_NETWORK=1 asks for."""
-    if release_settings.get(STRICT_NETWORK):
-        return
-    if values.origin:
-        remedy = f"Run the command without it once, which creates {values.file}, and change the value there."
-    elif settings(values).get(STRICT_NETWORK):
-        remedy = f"It was turned off elsewhere. Add OVERWRITE={STRICT_NETWORK}."
-    else:
-        remedy = f"The variable only starts a new file. Write `strictNetwork: {{enabled: true}}` into {values.file}."
-    raise DeployError(f"STRICT_NETWORK=1 is set, but the value {STRICT_NETWORK} would be off", remedy)
-
-
-def require_no_missed_strict_network(release_settings: Settings, values: Values) -> None:
-    """Raise DeployError if the setting for a strict network would be off, although the file may mean to turn it on.
-
-    Other keys that the chart ignores only get a warning, but without this one a provider may disconnect a node.
-    """
-    if release_settings.get(STRICT_NETWORK):
-        return
-    in_file = settings(values)
-    suspects = [name for name, value in in_file.items() if _may_mean_strict_network(name, value)]
-    has_bare_heading = STRICT_NETWORK not in in_file and re.search(r"(?m)^strictNetwork:", values.text)
-    if has_bare_heading and in_file.get("enabled"):  # It was meant to be indented.
-        suspects.append("enabled")
-    if suspects:
-        raise DeployError(
-            f"`{suspects[0]}` in {values.file} has no effect, so {STRICT_NETWORK} would be off",
-            "Remove it. For a strict network, write `strictNetwork: {enabled: true}` instead, without any indentation.",
-        )
-
-
-def _may_mean_strict_network(name: str, value: object) -> bool:
-    """Return whether a setting looks like a misplaced or misspelled STRICT_NETWORK that is on."""
-    if name in {STRICT_NETWORK, "strictNetwork"} or value is False:
-        return False
-    if re.search(r"(?i)(labels|annotations|selector|env)\.", name):  # Users choose these keys.
-        return False
-    keys = [re.sub(r"[^a-z]", "", key) for key in name.lower().split(".")]
-    is_abbreviated = "strict" in keys
-    return is_abbreviated or bool(difflib.get_close_matches("strictnetwork", keys, cutoff=0.85))
 
 
 def _export_command(release: Release, file: Path | str) -> str:

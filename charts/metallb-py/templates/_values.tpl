@@ -79,6 +79,8 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
     {{- $_ := merge $prometheus (pick . "serviceAccount" "namespace") }}
   {{- end }}
 {{- end }}
+{{- /* Retired values. `--reuse-values` carries their old defaults along for ever, so they are not listed as ignored. */}}
+{{- range list "strictNetwork" }}{{ $_ := unset $.Ignored . }}{{ end }}
 {{- /* Stored values may ask for this, which always happens. */}}
 {{- if .Values.crds.keep }}{{ $_ := unset .Ignored "crds.keep" }}{{ end }}
 {{- /* One port serves all probes. */}}

@@ -22,7 +22,6 @@ NAMESPACE = "metallb-system"
 EVERYTHING = """
 fastFailover: {enabled: true, scope: All}
 trafficSteering: {enabled: true}
-strictNetwork: {enabled: true}
 rbac: {asking: true, applicationReader: true}
 controller: {replicas: 2, gatewayAddresses: true}
 speaker: {bgp: false}

@@ -38,8 +38,7 @@ async def test_each_form_renders_and_only_the_basic_install_gets_a_further_step(
 
         values = "--set=fullnameOverride=metallb,standInImage=localhost/metallb:v0.16.2"
         run(program, "install", "metallb", stand_in(tmp_path), f"--namespace={NAMESPACE}", "--create-namespace", values)
-        manifest, notes = rehearse(planned("--strict-network"))
-        assert "--strict-network" in manifest
+        manifest, notes = rehearse(planned())
         assert "--fast-failover" in manifest
         assert "basic install" not in notes
 

@@ -153,8 +153,7 @@ async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shel
     shell.paste(block_in(later_plan), prompt, succeeds=False)
     assert shell.specs() == metallbs
 
-    shell.run(block_in(shell.run(f"{PLAN} --strict-network --image-repository registry.example.org/lb/metallb-py")))
-    assert "--strict-network" in shell.speaker()["args"]
+    shell.run(block_in(shell.run(f"{PLAN} --image-repository registry.example.org/lb/metallb-py")))
     assert shell.speaker()["image"].startswith("registry.example.org/lb/metallb-py:")
 
     shell.run(f"kubectl delete daemonset,deployment -n {NAMESPACE} --all && kubectl apply -k manifests/overlays/recommended")

@@ -85,9 +85,6 @@ spec:
         {{- if .Values.trafficSteering.enabled }}
         - --traffic-steering
         {{- end }}
-        {{- if .Values.strictNetwork.enabled }}
-        - --strict-network
-        {{- end }}
         {{- if ne $memberlist.profile "auto" }}
         - --ml-profile={{ $memberlist.profile }}
         {{- end }}

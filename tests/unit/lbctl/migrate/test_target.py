@@ -17,7 +17,6 @@ from tests.support.lbctl.gitops import resource
 
 Object = dict[str, Any]
 RECOMMENDED = "recommended.enabled=true"
-STRICT = "strictNetwork.enabled=true"
 IN_RELEASE = {"meta.helm.sh/release-name": "lb"}
 
 
@@ -26,14 +25,10 @@ def node(name: str, kubelet: str = "v1.31.4+k3s1", system: str = "linux") -> Obj
     return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": {"nodeInfo": info}}
 
 
-def upgrade(
-    values: Object, *nodes: Object, subchart: str = "", repository: str = "", strict: bool = False, **connection: str
-) -> helm.Upgrade:
+def upgrade(values: Object, *nodes: Object, subchart: str = "", repository: str = "", **connection: str) -> helm.Upgrade:
     release = Release(Document("", {}), Tool.HELM, "lb", "edge", "metallb", subchart=subchart, values=values)
     flags = {f"--{flag}": value for flag, value in connection.items()}
-    return helm.upgrade(
-        release, namespace="edge", repository=repository, switches=[], connection=flags, nodes=nodes, strict=strict
-    )
+    return helm.upgrade(release, namespace="edge", repository=repository, switches=[], connection=flags, nodes=nodes)
 
 
 def settings(command: list[str]) -> list[str]:
@@ -47,7 +42,6 @@ def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommende
     assert delivery == "  make deploy IMAGE_ONLY=1 'NODES=n1 n2' &&"
     assert settings(shlex.split(runnable)) == [RECOMMENDED]
     assert "NET_ADMIN" in text
-    assert "foreign source IP" in text
 
 
 @pytest.mark.parametrize(
@@ -62,7 +56,6 @@ def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommende
 def test_the_plan_says_why_it_gives_only_the_basic_install(values: Object, kubelet: str, reason: str) -> None:
     planned = upgrade(values, node("n1", kubelet))
     assert settings(planned.command) == []
-    assert settings(upgrade(values, node("n1", kubelet), strict=True).command) == [STRICT]
     assert any("basic install" in note and reason in note for note in planned.notes)
 
 
@@ -71,13 +64,8 @@ def test_the_basic_install_overrides_a_reused_value() -> None:
     assert settings(upgrade(prepared, node("n1", "v1.29.4")).command) == ["recommended.enabled=false"]
 
 
-def test_values_for_a_strict_network_get_no_warning() -> None:
-    planned = upgrade({"strictNetwork": {"enabled": True}})
-    assert "WARNING" not in " ".join(planned.notes)
-
-
 def test_every_form_has_the_key_of_a_subchart() -> None:
-    assert settings(upgrade({}, subchart="lb", strict=True).command) == [f"lb.{STRICT}", f"lb.{RECOMMENDED}"]
+    assert settings(upgrade({}, subchart="lb").command) == [f"lb.{RECOMMENDED}"]
 
 
 def test_the_advice_for_argo_cd_has_the_key_of_a_subchart() -> None:

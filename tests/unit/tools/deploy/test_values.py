@@ -27,26 +27,6 @@ def test_a_new_installation_starts_from_the_example():
     assert settings_for(Release()) == {"recommended.enabled": True, "rbac.asking": True}
 
 
-@pytest.mark.parametrize("release", [Release(), Release(exists=True), Release(exists=True, values={"rbac": {"asking": True}})])
-def test_the_variable_for_a_strict_network_adds_its_value_to_a_new_file(release):
-    start = values.with_strict_network(values.read(values.DEFAULT_FILE, release, "a"))
-    assert values.settings(start) == settings_for(release) | {"strictNetwork.enabled": True}
-    values.require_strict_network(values.settings(start), start)
-
-
-@pytest.mark.parametrize(
-    ("text", "remedy"),
-    [("rbac: {asking: true}", "into values.yaml"), ("strictNetwork: {enabled: true}", "OVERWRITE=strictNetwork.enabled")],
-)
-def test_the_variable_for_a_strict_network_stops_a_run_that_would_leave_it_off(text, remedy):
-    values.write(values.DEFAULT_FILE, text)
-    existing = values.with_strict_network(values.read(values.DEFAULT_FILE, Release(), "a"))
-    assert existing.text == text
-    with pytest.raises(DeployError) as raised:
-        values.require_strict_network({"strictNetwork.enabled": False}, existing)
-    assert remedy in raised.value.remedy
-
-
 def test_the_chart_knows_every_value_of_the_example_and_has_it_off():
     defaults = values.flattened(yaml.safe_load((CHART / "values.yaml").read_text()))
     assert {defaults[name] for name in settings_for(Release())} == {False}
@@ -129,65 +109,9 @@ def test_only_the_values_that_solve_a_finding_waive_it():
     assert doctor.solved_codes({"speaker.memberlist.enabled": False}) == {"LB061", "LB134"}
 
 
-def check_for_missed_strict_network(text):
-    file = values.Values(values.DEFAULT_FILE, text)
-    values.require_no_missed_strict_network(values.settings(file), file)
-
-
-@pytest.mark.parametrize(
-    ("text", "named"),
-    [
-        ("recommended: {strictNetwork: {enabled: true}}", "recommended.strictNetwork.enabled"),
-        ("speaker: {strictNetwork: true}", "speaker.strictNetwork"),
-        ("speaker:\n  strictNetwork:\n  enabled: true", "speaker.strictNetwork"),
-        ("strictNetwork:\nenabled: true", "enabled"),
-        ("strictNetwork: {on: true}", "strictNetwork.true"),
-        ("strict-networking: {enabled: true}", "strict-networking.enabled"),
-        ("STRICT_NETWORK: 1", "STRICT_NETWORK"),
-        ("recommended: {strict: 'yes'}", "recommended.strict"),
-        ("{strictNetwork: {enabled: false}, speaker: {strictNetwork: true}}", "speaker.strictNetwork"),
-    ],
-)
-def test_a_key_that_may_have_meant_a_strict_network_stops_the_run(text, named):
-    with pytest.raises(DeployError, match=f"`{named}` in values.yaml"):
-        check_for_missed_strict_network(text)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "strictNetwork: {enabled: false}",
-        "strictNetwork: {enabled: null}",
-        "strictNetwork: null",
-        "strictNetwork:\n  # enabled: true",
-        "enabled: true",
-        "speaker: {strictNetwork: false}",
-        "speaker: {nodeSelector: {example.org/strict-network: 'true'}, podAnnotations: {strict: 'true'}}",
-        "{strictNetwork: {enabled: true}, speaker: {strictNetwork: true}}",
-    ],
-)
-def test_a_file_that_is_clear_about_the_strict_network_passes(text):
-    check_for_missed_strict_network(text)
-
-
-def test_no_other_value_of_the_chart_is_taken_for_the_strict_network():
-    names = values.flattened(values.chart_defaults())
-    assert not [name for name in names if values._may_mean_strict_network(name, value=True)]
-
-
-def test_the_examples_line_for_a_strict_network_works_once_it_is_uncommented():
-    text = values.EXAMPLE.read_text().replace("#strictNetwork", "strictNetwork")
-    assert values.settings(values.Values(values.DEFAULT_FILE, text))["strictNetwork.enabled"] is True
-
-
 def test_a_huge_file_is_refused_before_the_cluster_is_asked(capsys):
     values.DEFAULT_FILE.write_text("#" * 2**20)
     values.require_small(values.DEFAULT_FILE)
     values.DEFAULT_FILE.write_text("#" * (2**20 + 1))
     assert main([]) == 2
     assert "at most 1 MiB" in capsys.readouterr().err
-
-
-@pytest.mark.parametrize("key", ["hostNetwork", "serviceNetwork"])
-def test_another_network_is_not_taken_for_the_strict_one(key):
-    check_for_missed_strict_network(f"speaker: {{{key}: true}}")

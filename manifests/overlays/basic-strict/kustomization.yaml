@@ -1,5 +1,0 @@
-# The basic install, for a strict network.
-apiVersion: kustomize.config.k8s.io/v1beta1
-kind: Kustomization
-resources: [../../crds, ../../base]
-components: [../../components/strict-network]
