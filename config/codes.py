@@ -691,16 +691,6 @@ _ALL: Final = (
         ("NO_BGP_PEER",),
     ),
     Code(
-        "LB094",
-        "Node cut off from the Pod network",
-        "No Pod of another node answers this node, although such Pods answer other nodes. Connections fail if they pass from "
-        "this node or its Pods to a Pod elsewhere. No IP moves for this.",
-        "Check the node's CNI: its daemon, its tunnel device, its routes to other nodes' Pods, and any firewall on the "
-        "tunnel's port. Until it is repaired, put the node into maintenance and drain it.",
-        Symptom.TIMEOUT,
-        leads_to=("LB072",),
-    ),
-    Code(
         "LB095",
         "Only some speakers are set up for a strict network",
         "The others still send frames from other hosts' addresses, and their health checks can make any node do so. "

@@ -109,8 +109,7 @@ EVENT_REASONS: Final = (
     EventReason(
         "NodeImpaired",
         "Node",
-        "Its link flaps or loses packets, its speaker is short of CPU, or it is cut off from the Pod network. "
-        "The note has the remedy.",
+        "Its link flaps or loses packets, or its speaker is short of CPU. The note has the remedy.",
     ),
     EventReason("NodeUnhealthy", "Node", "A health check failed; the node ranks last for the affected IPs."),
     EventReason("NodeHealthy", "Node", "All health checks pass again."),

@@ -1,4 +1,4 @@
-"""What makes a node unreliable although it works: a bad link, a speaker that is short of CPU, and a broken Pod network."""
+"""What makes a node unreliable although it works: a bad link, or a speaker that is short of CPU."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ class ImpairmentKind(StrEnum):
     LINK_FLAPPING = "LinkFlapping"
     PACKET_LOSS = "PacketLoss"
     SPEAKER_STARVED = "SpeakerStarved"
-    POD_NETWORK_UNREACHABLE = "PodNetworkUnreachable"
 
 
 class Impairment(NamedTuple):
@@ -61,17 +60,6 @@ def unlocated_loss(share: float, targets: Sequence[str]) -> Impairment:
     """Describe the loss of memberlist's pings."""
     measured = f"{100 * share:.0f} % of its pings to {join_limited(targets, 3)} get no reply"
     return Impairment(f"{measured}, and nothing shows at which end they are lost", _CHECK_NETWORK)
-
-
-def cut_off_from_pods(versions: Sequence[int], witness: str, pod_address: str, pod_node: str) -> Impairment:
-    """Return the impairment of a node that reaches no Pod of another node, with one Pod that answers the node `witness`."""
-    families = " and ".join(f"IPv{version}" for version in versions)
-    return Impairment(
-        f"it is cut off from the {families} Pod network: no Pod of another node answers it, "
-        f"although {witness} reaches {pod_address} on {pod_node}; no IP moves for this",
-        "Check this node's CNI: its daemon, its tunnel device such as flannel.1, its routes to other nodes' Pods, and any "
-        "firewall on the tunnel's port. Until it is repaired, run `lbctl maintenance start NODE` and drain the node.",
-    )
 
 
 def of_starvation(starved: Starved) -> Impairment:

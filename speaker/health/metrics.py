@@ -17,8 +17,7 @@ class HealthMetrics:
         )
         self.node_impaired = Gauge(
             "metallb_speaker_node_impaired",
-            "1 while this node's link flaps or loses packets, its speaker is short of CPU, "
-            "or it is cut off from the Pod network.",
+            "1 while this node's link flaps or loses packets, or its speaker is short of CPU.",
             ["node", "reason"],
             registry=registry,
         )

@@ -23,7 +23,6 @@ from speaker.inputs.stores import (
     config_fingerprint,
     namespace_fingerprint,
     node_fingerprint,
-    sampled_slice_fingerprint,
     service_fingerprint,
     slice_fingerprint,
 )
@@ -58,7 +57,7 @@ class ApiSubsystem:
             honour_exclude_label=settings.honour_exclude_label,
             excluded=settings.excluded,
             failures=context.failures,
-            may_forward=settings.traffic_steering and not settings.strict_network,
+            may_forward=settings.traffic_steering,
         )
         self.recorder = EventRecorder(client, "metallb-speaker", me, services=self.stores.services, log=log)
         self.state = StateWriter(
@@ -69,14 +68,10 @@ class ApiSubsystem:
         self.endpoint_watch = self._watch_endpoints()
 
     def _watch_endpoints(self) -> Reflector[Any]:
-        if self._context.settings.traffic_steering:
-            # Only traffic steering needs all Pods' IPs. Otherwise the cache drops most, to save memory.
-            slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES
-            fingerprint = slice_fingerprint
-        else:
-            slices = cache_transform.ENDPOINT_SLICES_WITH_SAMPLE
-            fingerprint = sampled_slice_fingerprint
-        return self.watch(slices, self.stores.slices, fingerprint, batched=True)
+        # Only traffic steering needs the Pods' IPs. Otherwise the cache drops them, to save memory.
+        steers = self._context.settings.traffic_steering
+        slices = cache_transform.ENDPOINT_SLICES_WITH_ADDRESSES if steers else cache_transform.ENDPOINT_SLICES
+        return self.watch(slices, self.stores.slices, slice_fingerprint, batched=True)
 
     def _status_reporter(self, kind: StatusKind) -> StatusReporter:
         context = self._context

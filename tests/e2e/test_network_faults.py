@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
 
 import pytest
 
 from lab.harness import events
-from lab.harness.overlap import firewall
 from lab.harness.stage import NAMESPACE, Stage
-from lab.network.topology import POD_NETWORK
 from lab.observation import daemons
 from lab.waiting import until, wait_for
-from tests.e2e.doctor import configured, doctor, lbctl
+from tests.e2e.doctor import configured, doctor
 from tests.e2e.owners import ALL, answering, owners, split, until_answered_by, until_idle_speakers_hold
 from tests.e2e.stages import a_stage
 from tests.support.labs import Lab
-from tests.support.marks import long
 from tests.support.networks.hosts import ip
 from tests.support.networks.service_network import NIC, service_network
 
@@ -97,38 +93,3 @@ async def test_doctor_names_both_sides_of_a_lossy_uplink(lab: Lab) -> None:
         finally:
             stage.set_gateway(present=False)
         await stage.until_healthy()
-
-
-@long
-async def test_a_node_without_routes_to_other_pods_is_named_despite_policies_that_reject(lab: Lab) -> None:
-    async def states() -> dict[str, str]:
-        speakers = [status for status in await daemons.statuses(lab.paths) if status["component"] == "speaker"]
-        return {status["node"]: status["probes"]["pod_network"].get("IPv4") for status in speakers}
-
-    async def until_states(expected: dict[str, str]) -> None:
-        async def are_reached() -> bool:
-            return await states() == expected
-
-        await until(are_reached, f"the Pod network checks to show {expected}")
-
-    def has_event() -> bool:
-        notes = lab.user.run("get", "events", "--field-selector=reason=NodeImpaired,involvedObject.name=n1")
-        return "PodNetworkUnreachable" in notes
-
-    healthy = dict.fromkeys(ALL, "reachable")
-    routes = [f"{node.pod_network} via {node.ip}" for node in lab.topology.nodes if node.name != "n1"]
-    async with a_stage(lab) as stage, stage.service("local", externalTrafficPolicy="Local"):
-        with ExitStack() as undo:
-            for node in ALL:
-                undo.enter_context(firewall(stage, node, "forward", f"ip daddr {POD_NETWORK} icmp type echo-request reject"))
-            await until_states(healthy)
-            for route in routes:
-                ip(lab.topology.netns("n1"), f"route delete {route}")
-                undo.callback(ip, lab.topology.netns("n1"), f"route add {route}")
-            await until_states(healthy | {"n1": "cut_off"})
-            await until(lambda: asyncio.to_thread(has_event), "the Event")
-            (finding,) = [finding for finding in await asyncio.to_thread(doctor, lab) if finding["code"] == "LB094"]
-            assert finding["finding"].startswith("Node n1:")
-            explanation = await asyncio.to_thread(lbctl, lab, "explain", "svc/local", f"--namespace={NAMESPACE}")
-            assert "LB094" in [warning["code"] for warning in explanation["warnings"]]
-        await until_states(healthy)

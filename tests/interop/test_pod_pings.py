@@ -1,4 +1,4 @@
-"""The Pod network check's pings against real kernels: who replies through a VXLAN tunnel, and who without it."""
+"""The pings of old Pod IPs and of their bridges, through a VXLAN tunnel between real kernels."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ import pytest
 
 from lab.network.setns import inside
 from lab.waiting import wait_for
-from speaker.health.pod_network.sockets import PodPingSocket, ping_one_hop
-from tests.support.networks.hosts import ip, namespaces, nft, sysctl
+from speaker.health.pod_pings import PodPingSocket, ping_one_hop
+from tests.support.networks.hosts import ip, namespaces, sysctl
 
-pytestmark = pytest.mark.needs("root", "nft")
+pytestmark = pytest.mark.needs("root")
 
 POD = {4: "198.18.2.7", 6: "2001:db8:198:2::7"}
-TUNNEL = {4: "198.18.2.0", 6: "2001:db8:198:2::100"}
 BRIDGE = {4: "198.18.2.1", 6: "2001:db8:198:2::1"}
 ROUTER = {4: "203.0.113.1", 6: "2001:db8:113::1"}
 
@@ -61,38 +60,18 @@ def configure(namespace: str, link: str, *addresses: str) -> None:
     ip(namespace, ";".join([*commands, f"link set {link} up"]))
 
 
-def senders(site: Site, version: int) -> list[str]:
-    with inside(site.node):
-        ping = PodPingSocket(ip_address(POD[version]))
-    with closing(ping):
-        return [str(sender) for sender in wait_for(ping.senders, "a reply or an error")]
-
-
-@pytest.mark.parametrize("version", [4, 6])
-def test_the_pod_a_policy_and_the_router_are_told_apart(site: Site, version: int) -> None:
-    assert senders(site, version) == [POD[version]]
-
-    nft(site.peer, "table inet firewall { chain forward { type filter hook forward priority 0; reject; }; }")
-    assert senders(site, version) == [TUNNEL[version]]
-
-    ip(site.node, "link delete tunnel")
-    assert senders(site, version) == [ROUTER[version]]
-
-
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_missing_route_is_silence(site: Site, version: int) -> None:
     ip(site.node, "link delete tunnel; link delete uplink")
     with inside(site.node), closing(PodPingSocket(ip_address(POD[version]))) as ping:
-        assert ping.senders() == []
+        assert not ping.answered()
 
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_ping_of_one_hop_reaches_a_bridge_through_the_tunnel_but_is_not_routed_on(site: Site, version: int) -> None:
-    def senders_for(address: str) -> list[str]:
-        with inside(site.node):
-            ping = ping_one_hop(ip_address(address))
-        with closing(ping):
-            return [str(sender) for sender in wait_for(ping.senders, "a reply or an error")]
-
-    assert senders_for(BRIDGE[version]) == [BRIDGE[version]]
-    assert senders_for(POD[version]) == [TUNNEL[version]]
+    with inside(site.node), closing(ping_one_hop(ip_address(POD[version]))) as to_pod:
+        with closing(ping_one_hop(ip_address(BRIDGE[version]))) as to_bridge:
+            wait_for(to_bridge.answered, "the bridge's reply")
+        assert not to_pod.answered()
+    with inside(site.node), closing(PodPingSocket(ip_address(POD[version]))) as to_pod:
+        wait_for(to_pod.answered, "the Pod's reply")

@@ -53,7 +53,6 @@ tests:
   - {eval_time: 20m, alertname: MetalLBBFDSessionDown}
   - {eval_time: 20m, alertname: MetalLBNodeUnhealthy}
   - {eval_time: 20m, alertname: MetalLBNodeAvoided}
-  - {eval_time: 20m, alertname: MetalLBPodNetworkUnreachable}
   - {eval_time: 20m, alertname: MetalLBPodsMarkedNotReady}
   - {eval_time: 20m, alertname: MetalLBFastFailoverFailing}
   - {eval_time: 20m, alertname: MetalLBTrafficSteeringUnavailable}
@@ -85,8 +84,6 @@ tests:
   - {series: 'metallb_speaker_node_unhealthy{node="n1", reason="NoCarrier"}', values: 1x120}
   - {series: 'metallb_speaker_node_unhealthy{node="n2", reason="NodeDraining"}', values: 1x120}
   - {series: 'metallb_speaker_node_impaired{node="n2", reason="PacketLoss"}', values: 1x120}
-  - {series: 'metallb_speaker_node_impaired{node="n2", reason="PodNetworkUnreachable"}', values: 0x120}
-  - {series: 'metallb_speaker_node_impaired{node="n3", reason="PodNetworkUnreachable"}', values: 1x120}
   - {series: 'metallb_speaker_fast_failover_pods_marked_total{pod="speaker-a"}', values: 0x85 3x35}
   - {series: 'metallb_speaker_fast_failover_errors_total{pod="speaker-a"}', values: 0+1x120}
   - {series: 'metallb_speaker_steering_failing_bool{pod="speaker-a", part="connections"}', values: 1x120}
@@ -168,11 +165,6 @@ tests:
     exp_alerts:
     - exp_labels: {severity: info, node: n2, reason: NodeDraining}
       exp_annotations: {summary: node n2 ranks last in elections (NodeDraining)}
-  - eval_time: 90m
-    alertname: MetalLBPodNetworkUnreachable
-    exp_alerts:
-    - exp_labels: {severity: critical, node: n3}
-      exp_annotations: {summary: node n3 is cut off from the Pod network}
   - eval_time: 90m
     alertname: MetalLBPodsMarkedNotReady
     exp_alerts:

@@ -126,7 +126,7 @@ def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_i
 def test_an_endpoint_slice_reveals_a_reused_ip_without_pings(layout):
     async def script(site):
         if not layout.pod_cidr_unused:
-            site.server.quirks.ping_policy = "drop"
+            site.server.quirks.drops_pod_pings = True
         site.cluster.power_off(site.server)
         await asyncio.sleep(60)
         pooled = site.redirected_connections()
@@ -178,7 +178,7 @@ def test_a_speaker_that_cannot_ping_keeps_no_pod_ip_redirected_and_says_so_once(
         assert site.reached_at_lost_ip() is site.lost
         await asyncio.sleep(60)
 
-    monkeypatch.setattr(sockets, "PodPing", refuse)
+    monkeypatch.setattr(sockets, "BridgePing", refuse)
     warned = [line.source for line in run(script).timeline if "old_pod_ips_not_pinged" in line.text]
     assert sorted(warned) == ["n2 speaker", "n3 speaker"]
 

@@ -142,13 +142,6 @@ spec:
       annotations:
         summary: "node {{ $labels.node }} ranks last in elections ({{ $labels.reason }})"
         description: "Node {{ $labels.node }} has announced only what no other node can for an hour. lbctl members says why."
-    - alert: MetalLBPodNetworkUnreachable
-      expr: max by (namespace, node) (metallb_speaker_node_impaired{reason="PodNetworkUnreachable"}) == 1
-      for: 1m
-      labels: {severity: critical}
-      annotations:
-        summary: "node {{ $labels.node }} is cut off from the Pod network"
-        description: "Node {{ $labels.node }} reaches no Pod of another node, and keeps its IPs. Check its CNI, or drain it."
     - alert: MetalLBPodsMarkedNotReady
       expr: increase(metallb_speaker_fast_failover_pods_marked_total[10m]) > 0
       labels: {severity: warning}

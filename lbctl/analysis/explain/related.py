@@ -180,8 +180,6 @@ def _puts_at_risk(finding: Finding, explanation: Explanation) -> bool:
             return explanation.announced_by is not None
         case "LB042" | "LB046" | "LB230":
             return bool(explanation.routers)
-        case "LB094":  # Its Pods may call others, as an ingress controller does, and those may be on any node.
-            return bool(explanation.announced)
         case "LB063":
             return finding.text.startswith(f"pool {explanation.pool} ")
         case _:

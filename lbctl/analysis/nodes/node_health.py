@@ -21,7 +21,7 @@ from speaker.health.impairments import ImpairmentKind
 
 _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
 """Failed checks that may be intentional."""
-_CODES: Mapping[str, str] = {ImpairmentKind.SPEAKER_STARVED: "LB181", ImpairmentKind.POD_NETWORK_UNREACHABLE: "LB094"}
+_CODES: Mapping[str, str] = {ImpairmentKind.SPEAKER_STARVED: "LB181"}
 """The codes of the impairments that are not about the node's link."""
 
 
@@ -65,11 +65,10 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 
 @lru_cache(maxsize=2)
 def forwarding(facts: Facts) -> frozenset[str]:
-    """Return the nodes without a fault through which the data path probes pass, and not only to their own Pods."""
+    """Return the nodes without a fault through which the data path probes pass."""
     if strict_network.nodes(facts):
         return frozenset()
-    faultless = [name for name, node in health(facts).items() if not node.faults and name not in unverified(facts)]
-    return frozenset(name for name in faultless if ImpairmentKind.POD_NETWORK_UNREACHABLE not in _impairments(name, facts))
+    return frozenset(name for name, node in health(facts).items() if not node.faults and name not in unverified(facts))
 
 
 def not_checked(facts: Facts) -> list[str]:
@@ -140,9 +139,8 @@ def findings(facts: Facts) -> Iterator[Finding]:
         failed_checks = problems(node)
         for kind, impairment in _impairments(name, facts).items():
             code = _CODES.get(kind, "LB180")
-            harms_clients = impairment.ranks_last or kind == ImpairmentKind.POD_NETWORK_UNREACHABLE
             text = f"Node {name}: {impairment.detail}."
-            yield Finding(code, text, impairment.remedy, advisory=not harms_clients).seen_at(name, kind)
+            yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last).seen_at(name, kind)
             if impairment.ranks_last:  # Name it only once.
                 failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
         if failed_checks:

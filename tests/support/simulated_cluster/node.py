@@ -6,7 +6,7 @@ import asyncio
 import math
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from tests.support.simulated_cluster.nftables import Packet, Table
@@ -55,10 +55,8 @@ class Quirks:
     takes_in_tc: bool = False
     """Whether a tc program takes the traces for Services before nftables, as an eBPF proxy does. Clients are not affected."""
     drops_new_flows: bool = False
-    lacks_pod_network: bool = False
-    """Whether it has lost its tunnel to the other nodes' Pod networks. Its packets for them go to the router."""
-    ping_policy: Literal["accept", "reject", "drop"] = "accept"
-    """What NetworkPolicies do with other nodes' pings for its Pods."""
+    drops_pod_pings: bool = False
+    """Whether NetworkPolicies drop other nodes' pings for its Pods."""
     conntrack_entries: int = 0
     """What nf_conntrack_count says."""
     route_dump_s: float = 0
@@ -110,9 +108,6 @@ class Node(Host):
     @property
     def is_up(self) -> bool:
         return self.powered and not self.kubelet.shutting_down
-
-    def shares_pod_network_with(self, other: Node) -> bool:
-        return other is self or not (self.quirks.lacks_pod_network or other.quirks.lacks_pod_network)
 
     def claim_first_start(self, pod_name: str) -> bool:
         is_first = self._last_start != (self.boots, pod_name)

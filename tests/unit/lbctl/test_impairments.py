@@ -12,7 +12,6 @@ from tests.support.lbctl.statuses import speaker
 
 OWN_LOSS = impairments.own_loss(0.5)
 UNLOCATED_LOSS = impairments.unlocated_loss(0.5, ["n3"])
-CUT_OFF = impairments.cut_off_from_pods([4], "n1", "10.244.3.7", "n3")
 PROBE = Probe("default/web", "192.0.2.10", 80, "n1")
 NO_ARP_REPLY = {"replies": [], "all_known": True, "connection": None}
 TIMEOUT = {"replies": [{"mac": "02:00:00:00:00:01", "node": "n1"}], "all_known": True, "connection": {"said": "nothing"}}
@@ -34,7 +33,6 @@ def with_impaired_n2(kind, impairment, *, responds=True, pod_on="n1"):
         ("PacketLoss", UNLOCATED_LOSS, "LB180", True),
         ("LinkFlapping", impairments.OWN_FLAPPING, "LB180", False),
         ("SpeakerStarved", impairments.of_starvation(Starved(0.5)), "LB181", True),
-        ("PodNetworkUnreachable", CUT_OFF, "LB094", False),
     ],
 )
 def test_an_impairment_is_one_finding_with_its_remedy(kind, impairment, code, is_warning):
@@ -48,10 +46,6 @@ def test_an_impairment_is_one_finding_with_its_remedy(kind, impairment, code, is
 def test_a_lossy_node_is_named_although_its_speaker_does_not_respond():
     (finding,) = node_health.findings(with_impaired_n2("PacketLoss", OWN_LOSS, responds=False))
     assert "n2 is unhealthy: UnreliableLink" in finding.text
-
-
-def test_a_broken_pod_network_is_no_bad_link():
-    assert node_health.with_bad_link(with_impaired_n2("PodNetworkUnreachable", CUT_OFF)) == set()
 
 
 def test_a_lossy_node_probes_only_if_no_other_can():

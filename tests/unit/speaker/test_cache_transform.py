@@ -7,7 +7,7 @@ import msgspec
 from metallb_py.kube import resources
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import node_of, service_of
-from speaker.inputs.stores import node_fingerprint, sampled_slice_fingerprint, service_fingerprint, service_of_status
+from speaker.inputs.stores import node_fingerprint, service_fingerprint, service_of_status
 from speaker.reporting.status import L2_STATUS, Write, actions, status_fingerprint
 
 OURS = {
@@ -100,28 +100,6 @@ def test_a_service_and_its_endpoints_lead_to_the_same_decisions():
 def test_equivalent_endpoints_are_stored_once():
     _, ours = both(resources.ENDPOINT_SLICES, cache_transform.ENDPOINT_SLICES, SLICE)
     assert ours.endpoints[0] is ours.endpoints[1]
-
-
-def sampled(*pods):
-    """Return the cached slice of Pods, each given by its address, its node and whether it is ready."""
-    endpoints = [
-        {"addresses": [address], "nodeName": node, "conditions": {"ready": ready}, "targetRef": {"kind": "Pod", "name": LONG}}
-        for address, node, ready in pods
-    ]
-    _, ours = both(resources.ENDPOINT_SLICES, cache_transform.ENDPOINT_SLICES_WITH_SAMPLE, SLICE | {"endpoints": endpoints})
-    return ours
-
-
-def test_two_ready_pods_on_different_nodes_keep_their_address():
-    ours = sampled(("10.1.0.1", "a", False), *((f"10.1.0.{n}", node, True) for n, node in enumerate("bbcd", 2)))
-    assert [endpoint.addresses for endpoint in ours.endpoints] == [(), ("10.1.0.2",), (), ("10.1.0.4",), ()]
-
-
-def test_a_sampled_address_triggers_no_reconcile():
-    before = sampled_slice_fingerprint(sampled(("10.1.0.1", "a", True)))
-    assert sampled_slice_fingerprint(sampled(("10.1.0.2", "a", True))) == before
-    assert sampled_slice_fingerprint(sampled(("10.1.0.1", "b", True))) != before
-    assert sampled_slice_fingerprint(sampled(("10.1.0.1", "a", False))) != before
 
 
 def test_trimmed_node_is_equivalent():

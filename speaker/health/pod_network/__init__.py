@@ -1,1 +1,0 @@
-"""Finds out whether this node is cut off from the Pod network. The result is only reported."""
