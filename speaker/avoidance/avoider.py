@@ -6,7 +6,7 @@ Each step() does three things:
 2. Three planners compute the redirects. Which nodes each is told to avoid is decided here:
 
        the node               external IPs avoid it           Pod IPs   cluster IPs
-       is silent              always                          yes       yes, if fast failover can act
+       is silent              always                          yes       yes
        does not forward       always                          no        no
        has an unreliable link if another endpoint is ready    yes       no
        is shutting down       if another endpoint is ready    yes       yes
@@ -54,16 +54,11 @@ class Avoider:
         caches: the Services and their EndpointSlices.
         pods: the planner for Pod IPs. The planner for cluster IPs shares what it knows of Pods.
             So without it, only external IPs are redirected.
-        expects_marks: returns whether fast failover can act, which is to set a silent node's Pods not ready ("mark" them).
         proxy_objection: returns why kube-proxy's settings rule out redirects of cluster IPs, or "".
     """
 
     def __init__(
-        self,
-        caches: Caches,
-        pods: PodIpPlanner | None = None,
-        expects_marks: Callable[[], bool] = lambda: True,
-        proxy_objection: Callable[[], str] = lambda: "",
+        self, caches: Caches, pods: PodIpPlanner | None = None, proxy_objection: Callable[[], str] = lambda: ""
     ) -> None:
         self.avoided: Mapping[NodeName, str] = {}
         """The avoided nodes, each with the reason."""
@@ -75,7 +70,6 @@ class Avoider:
         """Whether there is a booted or a former node. The caller must then tell step() if the EndpointSlices are stale."""
         self.wake_at: float | None = None
         self.caches = LostEndpoints(caches) if pods is None else pods.caches
-        self._expects_marks = expects_marks
         self._proxy_objection = proxy_objection
         self._conditions = NodeConditions()
         self.reboots = self._conditions.reboots
@@ -204,9 +198,7 @@ class Avoider:
 
     def _plan_cluster_ips(self, world: World, nodes: AvoidedNodes, expired: Expired, *, postpone: bool) -> ClusterIpRedirects:
         """Return the redirects of cluster IPs. With `postpone`, their update waits a step, so that other rules load first."""
-        lost = nodes.shutting_down | nodes.former
-        if self._expects_marks():
-            lost |= nodes.silent
+        lost = nodes.silent | nodes.shutting_down | nodes.former
         if self._pod_ips is None or not lost:
             return self._end_cluster_ip_redirects()
         if objection := self._proxy_objection():

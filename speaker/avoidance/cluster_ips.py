@@ -3,7 +3,7 @@
 Fast failover sets such Pods to not ready. But kube-proxy learns of that only through an API server and a leading
 kube-controller-manager, which may have died with the node. Until they are back, every second DNS query could go to a dead
 CoreDNS Pod. So these redirects leave out exactly the Pods that fast failover *covers*, which means that it would set them not
-ready. They reset no TCP connection.
+ready. They reset no TCP connection, and write nothing that another node sees, so they need no majority.
 
 Whether a Pod is covered depends on all Services that select it. So a change passes three queues, in batches:
 

@@ -112,10 +112,6 @@ class FastFailover:
         nodes = {pod.spec.node_name for pod in pods if pod.spec.node_name}
         return nodes if self._speaker_pods.synced else None
 
-    def expects_marks(self) -> bool:
-        """Return whether the speakers have the permission and the majority to set the silent hosts' Pods not ready."""
-        return self._permitted is not False and self._quorum.expects_majority(self._now())
-
     def report(self) -> SelfCheck:
         """Return, for /status, whether this speaker may patch Pod statuses, and which live hosts ignore its probes."""
         controls = {control.name for control in self._hosts.watch.controls()}

@@ -66,7 +66,7 @@ def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
         slow_election=None,
         no_avoidance=no_steering,
         no_pod_redirects=no_steering or bypassed,
-        no_cluster_ip_redirects=no_steering or bypassed or no_majority,
+        no_cluster_ip_redirects=no_steering or bypassed,
         no_marks=no_majority,
         narrow_scope=None,
         steers=no_steering is None,

@@ -128,7 +128,7 @@ class Cell:
     """If the Service is that of an ingress controller, which has only TCP."""
     api_loss: ApiLoss = ApiLoss.NONE
     mark_withheld: bool = False
-    """Whether fast failover lacks a majority, or spares the Pod because no other node can serve one of its `Local` IPs."""
+    """Whether most nodes fail, or fast failover spares the Pod because no other node can serve one of its `Local` IPs."""
     route_failover: bool = False
     reuses_ips: bool = False
     """Whether the node's Pods get each other's old IPs after the event."""

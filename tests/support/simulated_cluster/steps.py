@@ -88,7 +88,7 @@ class StepLog:
 
     def _is_mark_withheld(self, service: Service, event: Event) -> bool:
         cluster = self._cluster
-        if 2 * len(event.node_names) >= len(cluster.control_plane.nodes):
+        if 2 * len(event.node_names) > len(cluster.control_plane.nodes):
             return True
         local = [other for other in cluster.services if other.workload == service.workload and other.ip.policy == "Local"]
         hit = {cluster.nodes[name] for name in event.node_names}

@@ -77,16 +77,6 @@ def test_a_suspect_is_probed_at_once_but_marked_only_after_it_is_declared_dead()
     assert marks(one, 0.4) == [("n3", 1)]
 
 
-@pytest.mark.parametrize(
-    ("size", "dead", "expected"), [(2, 1, False), (3, 1, True), (4, 2, False), (5, 2, True), (9, 3, True), (9, 4, False)]
-)
-def test_a_speaker_predicts_the_majority_without_any_vote(size: int, dead: int, *, expected: bool) -> None:
-    speaker = Speaker(size=size)
-    for number in range(2, 2 + dead):
-        lose(speaker, f"n{number}")
-    assert speaker.quorum.expects_majority(0) == expected
-
-
 def test_a_vote_has_the_form_that_the_previous_release_reads() -> None:
     one = Speaker()
     lose(one, "n3", HostState.UNCONFIRMED)

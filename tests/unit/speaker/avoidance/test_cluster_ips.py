@@ -176,9 +176,7 @@ def test_a_service_that_is_too_large_is_reported_until_it_shrinks(site, monkeypa
     assert not site.avoider.redirects.cluster_ips.problem
 
 
-def test_without_a_majority_only_a_node_that_shuts_down_is_avoided(site):
-    site.avoider = Avoider(site, site.table, expects_marks=lambda: False)
-    assert not site.chosen()
+def test_a_node_that_shuts_down_is_avoided(site):
     site.peers = a_table(members="23")
     site.world = a_world("1 2 3", me="1", node={"3": Node("3", shutting_down=True)})
     assert site.chosen() == LIVE
@@ -205,3 +203,15 @@ def test_an_internal_error_ends_only_the_redirects_of_cluster_ips(site):
     assert site.failures.total == 1
     assert site.avoider.redirects.pods.backends
     assert not site.avoider.redirects.cluster_ips.backends
+
+
+def test_one_of_two_nodes_uses_its_own_pods(site):
+    site.world = a_world("1 3", me="1")
+    site.peers = a_table(members="", silent="3")
+    site.serve(pods="web-1 web-3")
+    assert site.chosen() == {ip("web-1")}
+
+
+def test_a_node_that_finds_both_others_silent_leaves_cluster_ips_to_kube_proxy(site):
+    site.peers = a_table(members="", silent="23")
+    assert not site.chosen()
