@@ -691,14 +691,6 @@ _ALL: Final = (
         ("NO_BGP_PEER",),
     ),
     Code(
-        "LB095",
-        "Only some speakers are set up for a strict network",
-        "The others still send frames from other hosts' addresses, and their health checks can make any node do so. "
-        "A switch or hosting provider may disconnect a node for that.",
-        "Let the rollout finish. If there are several DaemonSets, give all of them the flag --strict-network.",
-        Symptom.NONE,
-    ),
-    Code(
         "LB096",
         "The CNI bypasses redirects between Pods",
         "Cilium and Antrea forward and translate the Pods' packets themselves, so these do not reach the speaker's rules. Such "
@@ -1058,7 +1050,7 @@ _ALL: Final = (
         "LB241",
         "No kube-proxy",
         "The CNI can replace kube-proxy, and no Pod or distribution shows one. Traffic steering then turns itself off.",
-        "Keep the recommended install, because fast failover still helps (docs/networks/cni.md#without-kube-proxy).",
+        "Keep fast failover on, because it still helps (docs/networks/cni.md#without-kube-proxy).",
         Symptom.NONE,
     ),
     Code(

@@ -29,7 +29,7 @@ _SECOND_HOLDER: Final = frozenset({"LB020", "LB071", "LB091"})
 _KEEP_API_SERVERS_IP: Final = (
     "This is the API server's IP, so leave it there. Remove it from the pool, and give the Service another IP."
 )
-_UNEQUAL_SPEAKERS: Final = frozenset({"LB076", "LB085", "LB095"})
+_UNEQUAL_SPEAKERS: Final = frozenset({"LB076", "LB085"})
 _FINISH_MIGRATION: Final = "Some speakers are still MetalLB's. `lbctl migrate plan` says how to finish the migration."
 
 

@@ -23,7 +23,7 @@ _ALL_NAMED_MAX: Final = 15
 def lines(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     """Yield the table, the remedies, and what the forecast does not know."""
     if forecast.runs_metallb:
-        yield format_message("Found MetalLB. SWITCHED is the outage with metallb-py's recommended install.", indent="")
+        yield format_message("Found MetalLB. SWITCHED is the outage with metallb-py.", indent="")
         yield ""
     if not forecast.rows:
         yield "No LoadBalancer Services or routes found."

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from lbctl.analysis import strict_network
 from lbctl.analysis.advice import fitted
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
@@ -109,7 +108,6 @@ CHECKS: Final = (
         title_with_findings="traffic steering is off or limited on some nodes",
         advisory=True,
         unverified=steering.not_checked,
-        untestable=steering.untraced,
     ),
     Check(
         "configuration",
@@ -141,13 +139,6 @@ CHECKS: Final = (
     ),
     Check(
         "processes",
-        "all speakers are set up for a strict network",
-        strict_network.check,
-        title="all speakers are set up for a strict network: no connection forwarding, stand-ins or forwarding checks",
-        advisory=True,
-    ),
-    Check(
-        "processes",
         "strict nodes drop packets to closed ports",
         closed_ports.check,
         title_with_findings="strict nodes pass on packets to closed ports",
@@ -160,7 +151,7 @@ CHECKS: Final = (
 )
 _PLATFORM: Final = Check(
     "cluster",
-    "the platform suits the recommended install",
+    "the platform suits fast failover and traffic steering",
     cluster.check_platform,
     before=True,
     advisory=True,

@@ -8,7 +8,6 @@ from functools import lru_cache
 
 from config.model import NodeName
 from config.text import join_limited
-from lbctl.analysis import strict_network
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_paths
 from lbctl.facts.model import Facts
@@ -41,12 +40,7 @@ def problems(node: NodeHealth) -> list[str]:
 
 @lru_cache(maxsize=2)
 def unverified(facts: Facts) -> Mapping[str, str]:
-    """Return why it is unknown whether a node forwards, for each node without a passing probe in some network.
-
-    A strict network has no such probes, so none is missing there.
-    """
-    if strict_network.nodes(facts):
-        return {}
+    """Return why it is unknown whether a node forwards, for each node without a passing probe in some network."""
     paths: dict[str, list[DataPathStatus]] = {}
     for probes in facts.sections(lambda speaker: speaker.probes).values():
         for path in probes.paths:
@@ -66,8 +60,6 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 @lru_cache(maxsize=2)
 def forwarding(facts: Facts) -> frozenset[str]:
     """Return the nodes without a fault through which the data path probes pass."""
-    if strict_network.nodes(facts):
-        return frozenset()
     return frozenset(name for name, node in health(facts).items() if not node.faults and name not in unverified(facts))
 
 

@@ -6,7 +6,6 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from lbctl.analysis import strict_network
 from lbctl.analysis.daemons import fast_failover
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.availability import Availability, Feature, availability
@@ -15,7 +14,16 @@ from lbctl.facts.model import Facts
 from speaker.decide.failover_scope import Scope
 
 _FAST_PROFILES: Final = frozenset({"subsecond", "ring"})
-_INSTALL: Final = "Use the recommended install (docs/how-to/recommended-install.md)."
+_PAGE: Final = "docs/how-to/recommended-install.md"
+_NO_PERMISSIONS: Final = Weakness(
+    "fast failover and traffic steering are off",
+    f"Grant the speakers their permissions, as the default install does ({_PAGE}).",
+)
+_NO_FAILOVER: Final = Weakness("fast failover is off", f"Turn it on, which needs Kubernetes 1.30 ({_PAGE}#fast-failover).")
+_NO_STEERING: Final = Weakness("traffic steering is off", f"Turn it on ({_PAGE}#traffic-steering).")
+_NARROW_SCOPE: Final = Weakness(
+    "fast failover covers only LoadBalancer Services", f"Give it the scope All, which is the default ({_PAGE}#choose-the-pods)."
+)
 _REPAIR: Final = "Repair the feature that does not work; `lbctl doctor` says how."
 _USUAL_TIMINGS: Final = "Run memberlist with its default timings, the profile auto."
 
@@ -62,9 +70,10 @@ def features_of(facts: Facts) -> Features:
 
 def _weakness(answer: Availability, feature: Feature) -> Weakness | None:
     """Return the first reason why a feature does not work."""
+    if not answer.turned_on:
+        return _NO_PERMISSIONS
     if feature not in answer.turned_on:
-        missing = "traffic steering" if Feature.MARKS in answer.turned_on else "fast failover"
-        return Weakness(f"{missing} is off", _INSTALL)
+        return _NO_STEERING if Feature.MARKS in answer.turned_on else _NO_FAILOVER
     for obstacle in answer.obstacles_to(feature):
         finding = obstacle.finding
         needs_full_reason = finding.code == "LB076" and not finding.advice
@@ -73,8 +82,6 @@ def _weakness(answer: Availability, feature: Feature) -> Weakness | None:
 
 
 def _detection(facts: Facts, weakness: Weakness | None) -> Cause:
-    if strict_network.nodes(facts):
-        return Cause(limits.PATIENT_DETECTION, "the setting for a strict network slows failure detection")
     if weakness is not None:
         return weakness.costs(limits.PATIENT_DETECTION)
     reports = facts.sections(lambda status: status.gossip)
@@ -119,7 +126,7 @@ def compat_detection_s(member_count: int) -> float:
 def _narrow_scope(facts: Facts) -> Weakness | None:
     if all(pod.argument("fast-failover-scope") == Scope.ALL for pod in facts.daemons_of("speaker")):
         return None
-    return Weakness("fast failover covers only LoadBalancer Services", _INSTALL)
+    return _NARROW_SCOPE
 
 
 def _unverified(facts: Facts, *, failover_is_known: bool) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause, Outage
 from lbctl.analysis.outages.node_loss import NodeLoss
 from lbctl.analysis.outages.routes import RoutePath, route_paths
 from lbctl.analysis.outages.site import Site
-from lbctl.analysis.outages.switch import metallb_hold_time_s, recommended_features
+from lbctl.analysis.outages.switch import metallb_hold_time_s, switched_features
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
 from lbctl.analysis.planners.bgp_routes import errors
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled, planner_of
@@ -23,9 +23,9 @@ from lbctl.applications import Applications
 from lbctl.facts.model import Facts
 
 NODES_SHOWN: Final = 3
-SWITCH: Final = "Switch to the recommended install of metallb-py; `lbctl migrate plan` lists the steps."
+SWITCH: Final = "Switch to metallb-py; `lbctl migrate plan` lists the steps."
 _BLIND_SPOT: Final = "lbctl cannot see an application's other dependencies, such as a database or storage."
-_ASSUMED: Final = "The recommended install is assumed to work here (docs/how-to/recommended-install.md)."
+_ASSUMED: Final = "Fast failover and traffic steering are assumed to work here (docs/how-to/recommended-install.md)."
 
 
 class Kind(StrEnum):
@@ -219,7 +219,7 @@ def forecast(
     assumptions = tuple(_assumptions(facts, takeovers))
     rows = _rows(site, takeovers, paths, nodes, on_node)
     if facts.runs_metallb:
-        site.features = recommended_features(facts, pods.values())
+        site.features = switched_features(facts, pods.values())
         for subject, switched in _rows(site, Takeovers(facts, site.world), paths, nodes, on_node).items():
             rows[subject].switched = switched
     return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps, facts.runs_metallb, assumptions)

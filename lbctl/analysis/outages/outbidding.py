@@ -51,8 +51,6 @@ class Outbidding:
             return features.slow_election
         if detection.outage != limits.FAST_DETECTION:
             return replace(detection, outage=limits.OUTBID_PATIENTLY)
-        if not features.steers:
-            return Cause(limits.OUTBID_PATIENTLY, "route failover waits out a pause, as connection forwarding is off")
         if self._without_shares:
             because = f"route failover waits out a pause, as {self._without_shares} has no direct server return"
             return Cause(limits.OUTBID_PATIENTLY, because)

@@ -31,7 +31,7 @@ _ETCD_MEMBERS_MIN: Final = 3
 
 
 class Site:
-    """What the forecasts for all nodes share. `caches` and `pod_table` are those of a speaker with the recommended install."""
+    """What the forecasts for all nodes share. `caches` and `pod_table` are those of a speaker with fast failover."""
 
     def __init__(self, facts: Facts, pods: Mapping[str, Pod], last_pods: LastPods | None = None) -> None:
         speakers = ElectionSimulator(facts)

@@ -1,4 +1,4 @@
-"""Describes a cluster that runs MetalLB twice: as it fails over today, and as it would with the recommended install. Pure.
+"""Describes a cluster that runs MetalLB twice: as it fails over today, and as it would with metallb-py. Pure.
 
 MetalLB's daemons have no /status, so both come from the API server alone.
 """
@@ -50,7 +50,7 @@ def metallb_hold_time_s(facts: Facts) -> int | None:
     return None
 
 
-def recommended_features(facts: Facts, pods: Iterable[Pod]) -> Features:
+def switched_features(facts: Facts, pods: Iterable[Pod]) -> Features:
     """Return the features of the install that `lbctl migrate plan` would choose, as far as the Nodes and Pods tell."""
     platform = platforms.judge(facts.nodes or (), [(pod.metadata.name, _images(pod)) for pod in pods])
     if platform.obstacle:
