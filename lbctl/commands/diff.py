@@ -13,7 +13,6 @@ import msgspec
 
 from config.text import join_limited
 from lbctl import documents
-from lbctl.analysis.explain import ranking
 from lbctl.analysis.planners.changes import Effect, Outcome, ServiceState, applied, deleted, outcome
 from lbctl.facts import collect
 from lbctl.facts.api import kinds
@@ -35,8 +34,7 @@ def differences(effect: Effect) -> Iterator[tuple[str, str, str, str]]:
     if before.addresses != after.addresses or stays_without_ip:
         yield "external IP", _names(before.addresses), _names(after.addresses), effect.why
     if before.node != after.node:
-        why = ranking.reworded(effect.why) if sys.stdout.isatty() else effect.why
-        yield "layer 2", before.node or "none", after.node or "none", why
+        yield "layer 2", before.node or "none", after.node or "none", effect.why
     for peer, why in effect.why_routers.items():
         yield f"BGP, {peer}", _names(before.routers.get(peer, ())), _names(after.routers.get(peer, ())), why
 

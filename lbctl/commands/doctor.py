@@ -1,14 +1,12 @@
 """`lbctl doctor`: checks a cluster for known problems (lbctl.analysis.doctor.checks), before or after installing.
 
 Without --pre or -f, it also has speakers probe the announced IPs (lbctl.analysis.doctor.probes), and tries the webhook
-(lbctl.webhook_probe). A terminal gets the problems. A pipe gets every check under its title, because scripts may search for
-that.
+(lbctl.webhook_probe).
 """
 
 from __future__ import annotations
 
 import argparse
-import sys
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -36,8 +34,6 @@ from lbctl.output.terminal import colour_status
 from lbctl.routes import read, survey
 from metallb_py.kube.client import KubeClient
 
-HEADINGS = {"processes": "Components"}
-"""The heading of a group whose JSON value must stay."""
 _TOTALS = {"OK": "passed", "FAIL": "failed", "WARN": "warned", "UNKNOWN": "unknown", "SKIP": "skipped"}
 _WORST_LAST = ("SKIP", "OK", "UNKNOWN", "WARN", "FAIL")
 
@@ -56,7 +52,6 @@ def services(facts: Facts, explained: Sequence[Explanation]) -> CheckResult:
         left_out=gaps + untried,
         untestable=untried,
         warnings=overview.warnings(explained),
-        title="every Service has an external IP and is announced, according to the speakers",
         skipped="no LoadBalancer Services to check" if nothing_to_check else "",
     )
 
@@ -77,10 +72,8 @@ def render(
         results = [replace(result, findings=restated(result.findings, failures)) for result in results]
     if output in {"json", "yaml"}:
         print(format_data([_data(result) for result in results], output))
-    elif sys.stdout.isatty():
-        _print_for_terminal(results, verbose=output == "wide")
     else:
-        _print_for_pipe(results, verbose=output == "wide")
+        _print(results, verbose=output == "wide")
     if any(result.findings for result in results):
         return EXIT_PROBLEM
     return EXIT_OK if conclusive else EXIT_ERROR
@@ -97,18 +90,13 @@ def _untried(facts: Facts) -> tuple[str, ...]:
 
 def _data(result: CheckResult) -> object:
     return result_data(result) | {
-        "title": result.title or result.claim,
         "status": result.status,
         "headline": result.headline,
         "not_checked": result.not_checked,
     }
 
 
-def _count_not_checked(results: Sequence[CheckResult]) -> str:
-    return not_checked.count([reason for result in results for reason in result.not_checked])
-
-
-def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> None:
+def _print(results: Sequence[CheckResult], *, verbose: bool) -> None:
     shown = results
     if not verbose:
         shown = [result for result in without_repeats(results) if result.status not in {"OK", "SKIP"}]
@@ -121,33 +109,15 @@ def _print_for_terminal(results: Sequence[CheckResult], *, verbose: bool) -> Non
     counts = Counter(result.status for result in results)
     totals = [f"{counts[status]} {word}" for status, word in _TOTALS.items() if counts[status] or status == "OK"]
     hint = "" if len(shown) == len(results) else "; -v lists all"
-    print(f"Checks: {', '.join(totals)}{_count_not_checked(results)}{hint}.")
+    unchecked = [reason for result in results for reason in result.not_checked]
+    print(f"Checks: {', '.join(totals)}{not_checked.count(unchecked)}{hint}.")
 
 
-def _print_for_pipe(results: Sequence[CheckResult], *, verbose: bool) -> None:
-    regrouped = results if verbose else without_repeats(results)
-    for group in dict.fromkeys(result.group for result in results):
-        print(HEADINGS.get(group, group.capitalize()))
-        for result, shown in zip(results, regrouped, strict=True):
-            if result.group != group:
-                continue
-            print(f"  {result.status:7}  {result.skipped or result.title or result.claim}")
-            for line in _details(shown, verbose=verbose):
-                print(format_message(" " * 11 + line))
-            if moved := sorted(_codes(result) - _codes(shown)):
-                print(" " * 11 + f"See {', '.join(moved)}.")
-    counts = Counter(result.status for result in results)
-    totals = ", ".join(f"{count} {status}" for status, count in sorted(counts.items()))
-    print(f"\n{totals}{_count_not_checked(results)}")
-
-
-def _codes(result: CheckResult) -> set[str]:
-    return {finding.code for finding in (*result.findings, *result.warnings)}
-
-
-def _details(result: CheckResult, *, verbose: bool = True) -> list[str]:
+def _details(result: CheckResult, *, verbose: bool) -> list[str]:
     findings = (*result.findings, *result.warnings)
     details = with_remedies(findings)
+    if result.note:
+        details.append(result.note)
     if any(finding.code == "LB072" for finding in findings):
         details.append("Next:  `lbctl explain NAMESPACE/NAME` also tries the Pods' own ports, which narrows this down.")
     left_out = result.not_checked if verbose or not result.known else result.gaps

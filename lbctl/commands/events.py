@@ -38,8 +38,8 @@ def render(facts: Facts, service: str, output: str, namespace: str = "") -> int:
 
 
 def _last_seen(event: Event, facts: Facts, output: str) -> str:
-    """Return an Event's age for a person, and its time for a script or with -o wide."""
-    if output == "wide" or not sys.stdout.isatty():
+    """Return an Event's age, or its time with -o wide."""
+    if output == "wide":
         return event.at
     try:
         at = datetime.fromisoformat(event.at).timestamp()
@@ -49,8 +49,8 @@ def _last_seen(event: Event, facts: Facts, output: str) -> str:
 
 
 def _object(event: Event, output: str) -> str:
-    """Most Events are about Services, so a terminal has more room for their names without the kind."""
-    if output == "wide" or not sys.stdout.isatty():
+    """Most Events are about Services, so their kind is left out."""
+    if output == "wide":
         return event.object
     return event.object.removeprefix("Service ")
 

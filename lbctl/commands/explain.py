@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 
 from config import codes
-from config.text import LINE_MAX, join_limited
+from config.text import join_limited
 from config.values import parse_address
 from lbctl import network_probes, subjects
 from lbctl.analysis.doctor.probes import untried_connections
@@ -18,7 +18,7 @@ from lbctl.analysis.explain.explanation import Explanation, explain
 from lbctl.analysis.explain.hops import follow
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
-from lbctl.analysis.findings import key_mismatches, result_data, stale_caches
+from lbctl.analysis.findings import key_mismatches, stale_caches
 from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import path as request_path
@@ -68,15 +68,10 @@ def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequ
         return EXIT_ERROR if unread else EXIT_PROBLEM
     explanation = with_related(explanation, facts, probed)
     if output in {"json", "yaml"}:
-        print(format_data(_data(explanation, facts), output, _service_indent()))
+        print(format_data(_data(explanation, facts), output))
     else:
         _print(explanation, facts, wide=output == "wide")
     return exit_status(explanation)
-
-
-def _service_indent() -> int | None:
-    """In a pipe, the JSON of a Service is one line."""
-    return 2 if sys.stdout.isatty() else None
 
 
 def exit_status(explanation: Explanation) -> int:
@@ -89,7 +84,7 @@ def exit_status(explanation: Explanation) -> int:
 def _data(explanation: Explanation, facts: Facts) -> dict[str, object]:
     path = follow(explanation, facts)
     return {
-        **result_data(explanation),
+        **explanation.as_data(),
         "status": path.status,
         "summary": path.summary,
         "hops": [hop.as_data() for hop in path.hops],
@@ -101,14 +96,14 @@ def _data(explanation: Explanation, facts: Facts) -> dict[str, object]:
 
 
 def _print(explanation: Explanation, facts: Facts, *, wide: bool) -> None:
-    """Print the hops. A pipe first gets the whole sentence, which scripts may parse."""
-    print(format_message(explanation.service if sys.stdout.isatty() else explanation.sentence, longest=LINE_MAX))
+    print(format_message(explanation.service))
     already_said = {finding.text for finding in explanation.findings}
     for warning in (*stale_caches(facts.statuses), *key_mismatches(facts.statuses)):
         if warning not in already_said:
             print(format_message(warning))
     path = follow(explanation, facts)
-    for line in hop_table.lines(path, wide=wide):
+    width = max(len(hop.label) for hop in path.hops)
+    for line in hop_table.rows(path.hops, path.remarks, width, wide=wide):
         print(line)
     fixes = [(finding.code, finding.remedy) for finding in restated(explanation.findings + explanation.warnings)]
     for code, remedy in dict.fromkeys(fixes):
@@ -262,8 +257,7 @@ class _Inquiry:
             data = _data(self._explained(facts, [backend])[0], facts) if backend else {}
             data["sentence"] = sentence
             data["services"] = [_data(explanation, facts) for explanation in self._explained(facts, self._keys(facts))]
-            indent = _service_indent() if backend else 2
-            print(format_data(data | explain_request.data(path), output, indent))
+            print(format_data(data | explain_request.data(path), output))
         else:
             for line in (sentence, *stale_caches(facts.statuses), *key_mismatches(facts.statuses)):
                 print(format_message(line))

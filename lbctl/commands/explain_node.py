@@ -81,7 +81,7 @@ def _speaker(member: Member | None) -> str:
 def _unchecked(results: Sequence[CheckResult]) -> list[str]:
     """Return the gaps in the checks of the daemons. Any of them may hide a fault of this node."""
     unknown = [result for result in results if result.group == "processes" and result.status == "UNKNOWN"]
-    return [f"whether {result.title or result.claim}: {'; '.join(result.not_checked)}" for result in unknown]
+    return [f"whether {result.claim}: {'; '.join(result.not_checked)}" for result in unknown]
 
 
 def _findings(results: Sequence[CheckResult], node: str) -> tuple[list[Finding], list[Finding]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from typing import Final
 
@@ -45,12 +44,10 @@ def data(path: RequestPath) -> dict[str, object]:
 
 
 def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
-    """Print the hops, the remedies and the result. A pipe gets each Service's whole sentence, which scripts may parse."""
+    """Print the hops, the remedies and the result."""
     width = max(len(hop.label) for hop in path.hops)
     for section in path.sections:
         title = section.title[0].upper() + section.title[1:]
-        if section.explanation is not None and not sys.stdout.isatty():
-            title = section.explanation.sentence
         print(format_message(title, longest=LINE_MAX))
         for line in hop_table.rows(section.hops, section.remarks, width, wide=wide):
             print(line)

@@ -7,7 +7,7 @@ from typing import Final
 
 from config.text import LINE_MAX, join_limited
 from lbctl.analysis.explain.explanation import Step
-from lbctl.analysis.explain.hops import Hop, PacketPath, State
+from lbctl.analysis.explain.hops import Hop, State
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import colour_status
 
@@ -16,19 +16,13 @@ SOURCES: Final = {"worked out here": "computed by lbctl"}
 _STATE_WIDTH: Final = max(len(state.label) for state in State)
 
 
-def lines(path: PacketPath, *, wide: bool) -> Iterator[str]:
-    """Yield the table of hops. With `wide`, each fact names its source."""
-    width = max(len(hop.label) for hop in path.hops)
-    yield from rows(path.hops, path.remarks, width, wide=wide)
-
-
 def last_line(status: str, summary: str) -> str:
     """Return the result, which also counts the hops that were not checked."""
     return colour_status(format_message(f"{status}  {summary}"))
 
 
 def rows(hops: Sequence[Hop], remarks: Sequence[Step], width: int, *, wide: bool) -> Iterator[str]:
-    """Yield the table alone. `width` is that of the hops' names."""
+    """Yield the table of hops. `width` is that of their names. With `wide`, each fact names its source."""
     indent = " " * (2 + width + 2 + _STATE_WIDTH + 2)
     for hop in hops:
         first, *others = [*hop.lines, *(_note(step, wide=wide) for step in hop.notes)] or [""]

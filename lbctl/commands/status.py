@@ -16,7 +16,6 @@ from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, finite_duration_s
 from lbctl.output.formats import format_data, format_message, format_table
-from lbctl.output.shell import pasteable
 from lbctl.output.terminal import colour_status, progress
 from lbctl.rollout_wait import POLL_S, RolloutWait
 from metallb_py.kube.auth import Credentials
@@ -78,20 +77,14 @@ def _print(state: Overview, *, wide: bool) -> None:
     if not problems:
         return
     shown = problems if wide else problems[:MAX_FINDINGS]
-    if sys.stdout.isatty():
-        levels = ["FAIL"] * len(state.findings) + ["WARN"] * len(state.warnings)
-        rows = [(level, finding.code, finding.text) for level, finding in zip(levels, shown, strict=False)]
-        print(format_table(("LEVEL", "CODE", "PROBLEM"), rows, wide=wide))
-    else:
-        print(format_table(("CODE", "PROBLEM"), [(finding.code, finding.text) for finding in shown]))
+    levels = ["FAIL"] * len(state.findings) + ["WARN"] * len(state.warnings)
+    rows = [(level, finding.code, finding.text) for level, finding in zip(levels, shown, strict=False)]
+    print(format_table(("LEVEL", "CODE", "PROBLEM"), rows, wide=wide))
     if len(shown) < len(problems):
         print(format_message(f"... and {len(problems) - len(shown)} more; use -o wide to list all."))
     first = shown[0]
-    if sys.stdout.isatty():
-        print(format_message(f"{first.code}: {first.remedy}"))
-        print(format_message("Run `lbctl doctor` for more checks, and the fix for each problem."))
-    else:
-        print(f"Run {pasteable('lbctl explain {}', first.code)} for the cause and the fix.")
+    print(format_message(f"{first.code}: {first.remedy}"))
+    print(format_message("Run `lbctl doctor` for more checks, and the fix for each problem."))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import sys
 from dataclasses import dataclass
 
 from config.model import IPAddress
 from config.text import TextError
 from config.values import parse_address
-from lbctl.analysis.explain import ranking
 from lbctl.analysis.explain.explanation import explain
 from lbctl.analysis.planners.prediction import compiled, predict
 from lbctl.analysis.services.sharing import services_by_address
@@ -81,9 +79,8 @@ def render(facts: Facts, address: IPAddress, output: str) -> int:
     if output in {"json", "yaml"}:
         print(format_data({name: getattr(usage, name) for name in AddressUsage.__slots__}, output))
     else:
-        elections = [election for key in usage.services for election in facts.elections(key).values()]
         for sentence in usage.sentences:
-            print(format_message(ranking.reworded(sentence, elections) if sys.stdout.isatty() else sentence))
+            print(format_message(sentence))
     if usage.services or usage.node:
         return EXIT_OK
     return EXIT_PROBLEM if usage.known else EXIT_ERROR

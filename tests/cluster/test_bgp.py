@@ -62,7 +62,7 @@ def test_doctor_names_a_closed_target_port(cluster: Cluster) -> None:
     create_service(cluster, "closed", "routed", ports=[{"port": 80, "targetPort": 8099}])
 
     def closed_ports() -> list[str]:
-        return [line for line in cluster.lbctl("doctor").stdout.splitlines() if "LB067" in line]
+        return [line for line in cluster.lbctl("doctor").stdout.splitlines() if "LB067: " in line]
 
     (finding,) = wait_for(closed_ports, "the finding")
     assert "default/closed: port 80/TCP leads to 8099/TCP, which is closed" in finding

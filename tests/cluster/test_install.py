@@ -14,7 +14,7 @@ def drain_the_controller(cluster: Cluster) -> None:
     (pod,) = cluster.get("pods", "-n", NAMESPACE, "--selector=component=controller")["items"]
     lbctl = ("exec", "-n", NAMESPACE, pod["metadata"]["name"], "--", "lbctl")
     explained = cluster.kubectl(*lbctl, "explain", "default/web", "--socket=/run/metallb/controller.sock", check=False)
-    assert "default/web has 192.168.20.20" in explained
+    assert "192.168.20.20 from pool" in explained
     node = pod["spec"]["nodeName"]
     output = cluster.kubectl("drain", node, "--ignore-daemonsets", "--pod-selector=app=metallb")
     cluster.kubectl("uncordon", node)

@@ -43,8 +43,8 @@ def _pod_result(pod: ApiIpPod) -> CheckResult:
         else:
             warnings.append(finding)
     role = "holds" if pod.status.holder else "is a standby for"
-    title = f"Pod {pod.name} {role} {sanitize(pod.status.ip)}"
-    return CheckResult(GROUP, claim, tuple(failures), warnings=tuple(warnings), title=title, subject=f"Pod {pod.name}")
+    note = f"It {role} {sanitize(pod.status.ip)}."
+    return CheckResult(GROUP, claim, tuple(failures), warnings=tuple(warnings), note=note, subject=f"Pod {pod.name}")
 
 
 def _ip_result(facts: Facts, ip: str, statuses: Mapping[str, Status], *, complete: bool) -> CheckResult:

@@ -23,16 +23,13 @@ CheckOutput = Iterable[Finding] | str | None
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One check. `claim` identifies it in JSON and never changes; `title`, if set, replaces it in text."""
+    """One check. `claim` says what holds if it passes. It also identifies the check in JSON, so it never changes."""
 
     group: str
     claim: str
     run: Callable[[Facts], CheckOutput]
     before: bool = False
     """Whether it works before anything is installed."""
-    title: str = ""
-    title_with_findings: str = ""
-    """It replaces a claim that would read as reassurance above a warning."""
     advisory: bool = False
     """Whether its findings are warnings, which leave the exit status at 0."""
     unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
@@ -50,7 +47,6 @@ class CheckResult:
     findings: tuple[Finding, ...]
     known: bool = True
     left_out: tuple[str, ...] = ()
-    title: str = ""
     warnings: tuple[Finding, ...] = ()
     skipped: str = ""
     """Why the check does not apply."""
@@ -58,6 +54,8 @@ class CheckResult:
     """The object that it is about, if its findings do not name it."""
     untestable: tuple[str, ...] = ()
     """The part of `left_out` that no run could cover, such as a UDP port. That is no warning."""
+    note: str = ""
+    """What it has seen, other than problems."""
 
     @property
     def gaps(self) -> tuple[str, ...]:
@@ -86,8 +84,7 @@ class CheckResult:
 
     @property
     def headline(self) -> str:
-        """The result in a few words. Unlike the title, it states the claim only if that holds."""
-        claim = self.title or self.claim
+        """The result in a few words. It states the claim only if that holds."""
         problems = self.findings or self.warnings
         if problems:
             titles = {CODES[problem.code].title: None for problem in sorted(problems)}
@@ -95,7 +92,7 @@ class CheckResult:
             return f"{self.subject}: {what}" if self.subject else what
         if self.skipped:
             return self.skipped
-        return claim if self.status == "OK" else f"not verified: {claim}"
+        return self.claim if self.status == "OK" else f"not verified: {self.claim}"
 
 
 def run_check(check: Check, facts: Facts) -> CheckResult:
@@ -104,15 +101,13 @@ def run_check(check: Check, facts: Facts) -> CheckResult:
     left_out = tuple(check.unverified(facts))
     known = output is not None and not left_out
     untestable = tuple(check.untestable(facts)) if known else ()
-    result = CheckResult(check.group, check.claim, (), known, left_out + untestable, check.title, untestable=untestable)
+    result = CheckResult(check.group, check.claim, (), known, left_out + untestable, untestable=untestable)
     if isinstance(output, str):
         return replace(result, known=False, skipped=output)
     findings = output or ()
     if check.advisory:
         findings = [replace(finding, advisory=True) for finding in findings]
     failures, warnings = general.by_severity(fitted(finding, facts) for finding in findings)
-    if findings and check.title_with_findings:
-        result = replace(result, title=check.title_with_findings)
     return replace(result, findings=failures, warnings=warnings)
 
 

@@ -23,12 +23,14 @@ from controller.observe import ADDRESS_ASSIGNED, ANNOUNCED
 from lbctl.analysis.advice import fitted
 from lbctl.analysis.bgp import bgp_families, bgp_reason
 from lbctl.analysis.bgp.bgp_reason import NOT_REPORTED, SESSION_DOWN
-from lbctl.analysis.daemons import causes, steering, writes
+from lbctl.analysis.daemons import steering, writes
+from lbctl.analysis.daemons.causes import no_controller
 from lbctl.analysis.explain import service_causes
 from lbctl.analysis.explain.service_causes import Cause, Label, Subject
-from lbctl.analysis.findings import Finding
+from lbctl.analysis.findings import Finding, result_data
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import NO_PREDICTION, Prediction, compiled, lb_class
+from lbctl.analysis.planners.succession import Succession, succession_of
 from lbctl.analysis.services import endpoints
 from lbctl.analysis.services.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
 from lbctl.facts.model import Facts, labels_of, shown_addresses
@@ -54,7 +56,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The explanation of one Service. `sentence` summarizes the other fields for people.
+    """The explanation of one Service.
 
     `announced_by` is the layer 2 node; `routers` has the advertising nodes for each BGPPeer.
     """
@@ -65,7 +67,8 @@ class Explanation:
     announced_by: str | None
     reason: str
     detail: str
-    sentence: str
+    lead: str
+    """The start of `sentence`: its IPs, and who announces them or why nobody does."""
     routers: Mapping[str, Sequence[str]] = field(default_factory=dict)
     chain: tuple[Step, ...] = ()
     findings: tuple[Finding, ...] = ()
@@ -76,6 +79,21 @@ class Explanation:
     """Possible problems that may be harmless, such as an IP outside the nodes' subnets."""
     broken: bool = False
     """Whether one of its IPs fails for clients, even if the Service is announced."""
+    succession: Succession | None = None
+    causes: Mapping[str, Label] = field(default_factory=dict)
+    """The rest of `sentence`: each problem's message, with how it bears on the Service."""
+
+    @property
+    def sentence(self) -> str:
+        """A summary for people."""
+        causes = [f"{label}: {text.rstrip('.')}." for text, label in self.causes.items()]
+        return " ".join([self.lead, *causes])
+
+    def as_data(self) -> dict[str, object]:
+        """Return the explanation for JSON and YAML output."""
+        data = result_data(self)
+        del data["lead"], data["succession"], data["causes"]
+        return data | {"sentence": self.sentence}
 
     @property
     def as_intended(self) -> bool:
@@ -150,7 +168,7 @@ def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail
 
 def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) -> Explanation:
     """Add causes to an explanation, and fit all its remedies to the Service."""
-    sentence = explanation.sentence
+    causes = dict(explanation.causes)
     broken = explanation.broken
     findings = list(explanation.findings)
     warnings = list(explanation.warnings)
@@ -158,8 +176,8 @@ def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) 
         warned_codes = {warning.code for warning in warnings}
         if finding.code == "LB068" and "LB009" in warned_codes:
             continue  # The controller has said the same about all nodes.
-        # A probe confirms a warning.
-        sentence = sentence.replace(f" {Label.WARNING}: {finding.text}", f" {label}: {finding.text}")
+        if causes.get(finding.text) is Label.WARNING:
+            causes[finding.text] = label  # A probe confirms a warning.
         if label is Label.WARNING:
             warnings.append(finding)
         else:
@@ -168,12 +186,13 @@ def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) 
         if label is Label.BROKEN or harmful_conflict:
             broken = True
         repeats_detail = label is Label.CAUSE and explanation.detail and finding.text.endswith(explanation.detail)
-        if finding.text not in sentence and not repeats_detail:
-            sentence += f" {label}: {finding.text.rstrip('.')}."
+        is_said = any(finding.text in said for said in (explanation.lead, *causes))
+        if not is_said and not repeats_detail:
+            causes[finding.text] = label
     view = facts.service(explanation.service)
     return replace(
         explanation,
-        sentence=sentence,
+        causes=causes,
         broken=broken,
         findings=tuple(fitted(finding, facts, view) for finding in dict.fromkeys(findings)),
         warnings=tuple(fitted(warning, facts, view) for warning in dict.fromkeys(warnings) if warning not in findings),
@@ -279,7 +298,7 @@ def _unknown_announcers(
         announced_by=None,
         reason=reason,
         detail=detail,
-        sentence=sentence,
+        lead=sentence,
         routers=unverified_routers if announced else {},
         chain=_chain(key, facts.service(key), address, announcing_nodes, facts),
         findings=findings,
@@ -335,7 +354,7 @@ def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Pr
         return address
     controller_ready = any(pod.ready for pod in facts.daemons_of("controller"))
     if facts.daemons is not None and not controller_ready:
-        return replace(address, reason="NO_CONTROLLER", detail=causes.no_controller(facts), by="Pods")
+        return replace(address, reason="NO_CONTROLLER", detail=no_controller(facts), by="Pods")
     planned = prediction.allocated.get(ServiceKey(key))
     if facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
         return replace(address, reason=planned.reason.value, detail=planned.detail, by="worked out here")
@@ -352,7 +371,7 @@ def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
         announced_by=None,
         reason=address.reason,
         detail=address.detail,
-        sentence=sentence,
+        lead=sentence,
         chain=(Step("address", address.detail, address.by),) if address.by else (),
         findings=() if code is None else (Finding(code.number, address.detail),),
     )
@@ -421,16 +440,23 @@ def _with_address(
         detail = "; ".join(finding.text for finding in findings)
     if missing := service_causes.unannounced(subject, facts):
         announced += f" except for {' and '.join(map(str, missing))}"
-    rest = ""
+    succession = None
+    if announcing_nodes.layer2:
+        predicted = prediction.elected.get(ServiceKey(key))
+        succession = succession_of(announcing_nodes.layer2[0], facts.elections(key), predicted)
+    is_plain = succession is not None and len(announcing_nodes.layer2) == 1 and not missing
+    why_announced = succession if is_plain else f": {detail}"
+    lead = f"{_ip_summary(key, address)}, {announced}{why_announced}."
     if announcing_nodes.layer2 and announcing_nodes.routers:
-        rest = f" BGP: {_by_bgp(announcing_nodes)}."
+        lead += f" BGP: {_by_bgp(announcing_nodes)}."
+    causes = {}
     warnings: list[Finding] = []
     if reason == "NO_MATCHING_ADVERTISEMENT" and facts.only_allocates:
         advice = "No speakers are installed, so another program must advertise the IP. Test that with `lbctl probe`."
         findings = []
         warnings = [Finding("LB030", detail, advice)]
     for why, text in address_warnings(key, facts, prediction).items():
-        rest += f" Warning: {text}."
+        causes[text] = Label.WARNING
         code = codes.of_reason(why)
         if code is None:
             continue
@@ -448,12 +474,14 @@ def _with_address(
         announced_by=announcing_nodes.layer2[0] if announcing_nodes.layer2 else None,
         reason=reason,
         detail=detail,
-        sentence=f"{_ip_summary(key, address)}, {announced}: {detail}.{rest}",
+        lead=lead,
         routers=announcing_nodes.routers,
         chain=_chain(key, subject.view, address, announcing_nodes, facts),
         findings=tuple(findings),
         announced=bool(announcing_nodes),
         warnings=tuple(warnings),
+        succession=succession,
+        causes=causes,
     )
 
 

@@ -15,11 +15,12 @@ from config.codes import Symptom
 from config.text import join_limited
 from controller import observe
 from controller.decide.announced import advertisements_of
-from lbctl.analysis.explain import impact, ranking
+from lbctl.analysis.explain import impact
 from lbctl.analysis.explain.explanation import SHARES, Explanation, Step
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import compiled
+from lbctl.analysis.planners.succession import Succession
 from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
@@ -273,19 +274,11 @@ def _node(explanation: Explanation, facts: Facts) -> Hop:
     node = explanation.announced_by
     if node is None:
         return _not_announced(NODE, explanation)
-    text = f"Announced by {node}"
-    successors: list[str] = []
-    rest = explanation.detail
-    election = ranking.find(rest, facts.elections(explanation.service).values())
-    if election is not None and election.nodes[0] == node and rest.startswith(election.text):
-        successors = ranking.successors(election)
-        text += ranking.suffix(election)
-        rest = rest.removeprefix(election.text).lstrip(";,: ")
-    if rest:
-        text += f"; {rest}"
+    succession = explanation.succession or Succession(remark=explanation.detail)
+    text = f"Announced by {node}{succession}"
     if facts.uncontested.issuperset(explanation.addresses):
         text += "; it answers another node's ARP or NDP"
-    return Hop(NODE, State.OK, text, data={"node": node, "next": successors})
+    return Hop(NODE, State.OK, text, data={"node": node, "next": list(succession.nodes)})
 
 
 def _routers(explanation: Explanation, facts: Facts) -> Hop:

@@ -21,6 +21,7 @@ from controller.decide.plan import Planner
 from controller.observe import ALLOCATED_FROM_POOL
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, NodesByPeer, errors, reported_site
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled, compiled_after, controller_world
+from lbctl.analysis.planners.succession import Succession
 from lbctl.facts.api import kinds
 from lbctl.facts.model import Facts
 from metallb_py.kube import objects
@@ -160,7 +161,7 @@ def _why(old: ServiceState, new: ServiceState, allocated: Allocation | None, ele
         return ""
     if elected.winner is None:
         return elected.detail
-    return f"{elected.winner} is first of {', '.join(elected.ranking)}"
+    return f"{elected.winner} is elected{Succession(elected.ranking[1:])}"
 
 
 def applied(facts: Facts, documents: Iterable[Mapping[str, Any]]) -> Facts:

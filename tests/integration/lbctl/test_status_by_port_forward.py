@@ -36,7 +36,7 @@ async def test_status_is_read_by_port_forward(cluster: Cluster, capsys: pytest.C
         where = ("--server", url, "--token", cluster.server.token, "--as", "somebody")
         assert await lbctl("explain", "svc/web", "-o", "json", *where) == 1
         out = capsys.readouterr().out  # With the log of the controller, which runs in this process.
-        said, _ = json.JSONDecoder().raw_decode(out, out.index('{"service": '))
+        said, _ = json.JSONDecoder().raw_decode(out, out.index('{\n  "service": '))
         assert said["unread"] == []
         assert {"what": "address", "fact": 'the Service has 192.168.20.20 from pool "default"', "by": "the controller"} in said[
             "chain"
@@ -44,7 +44,7 @@ async def test_status_is_read_by_port_forward(cluster: Cluster, capsys: pytest.C
     async with forwarding(cluster.server, {POD: port}) as url:
         assert await lbctl("explain", "svc/web", *where[2:], "--server", url) == 1
         said = capsys.readouterr()
-        assert "default/web has 192.168.20.20 from pool default" in said.out
+        assert "192.168.20.20 from pool" in said.out
         assert "cannot read /status of the controller on n1: controller-1:9120: error forwarding port" in " ".join(
             said.err.split()
         )
@@ -61,5 +61,5 @@ async def test_explain_works_without_access_to_the_daemons(cluster: Cluster, cap
             await set_rules(cluster, ROLES, "reader", left)
             assert await lbctl("explain", "svc/web", "--server", url, "--token", cluster.server.token, "--as", "somebody") == 1
             answer = capsys.readouterr()
-            assert "default/web has 192.168.20.20 from pool default" in answer.out
+            assert "192.168.20.20 from pool" in answer.out
             assert said in answer.err

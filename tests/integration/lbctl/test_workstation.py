@@ -38,7 +38,7 @@ from tests.support.api_servers import define
 from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
 from tests.support.controller.cluster import Cluster, a_cluster
 
-SENTENCE = "default/web has 192.168.20.20 from pool default, announced by n2: "
+ANNOUNCED = "Announced by n2"
 
 
 @pytest.fixture
@@ -63,11 +63,11 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
 async def test_every_verb_answers_from_the_api_server_alone(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     where = ("--kubeconfig", str(cluster.server.kubeconfig))
     expected = {
-        "explain svc/web": (0, SENTENCE),
-        "explain svc web": (0, SENTENCE),
-        "explain 192.168.20.20": (0, SENTENCE),
+        "explain svc/web": (0, ANNOUNCED),
+        "explain svc web": (0, ANNOUNCED),
+        "explain 192.168.20.20": (0, ANNOUNCED),
         "status": (1, "1 total, 1 with an external IP, 1 announced"),  # No Pods run here.
-        "who 192.168.20.20": (0, SENTENCE),
+        "who 192.168.20.20": (0, "default/web has 192.168.20.20 from pool default, announced by n2"),
         "who 192.168.20.21": (1, "No Service uses 192.168.20.21 (in pool default)"),
         "services -A": (0, "default/web  192.168.20.20"),
         "pools": (0, "default  1       2"),
@@ -148,7 +148,7 @@ async def test_explain_follows_an_ingress_to_its_backend(cluster: Cluster, shop)
     for subject in ("ingress/shop", "svc/shop", "http://192.168.20.20/cart"):
         await expect(f"explain {subject}", 1, "Fails at backend default/shop:80 (endpoints)")
     await serve(cluster, "shop")
-    await expect("explain ingress/shop", 0, f"Ingress default/shop has 192.168.20.20.\n{SENTENCE}")
+    await expect("explain ingress/shop", 0, "Ingress default/shop has 192.168.20.20.\nService default/web\n")
     await expect("explain ingress/shop", 0, "Secret default/shop-tls does not exist")
     await cluster.add(SECRETS, "shop-tls", {"namespace": "default"}, stringData={"tls.key": "private"})
     await expect("explain ingress/shop", 0, "Secret default/shop-tls exists")
@@ -162,7 +162,6 @@ async def test_a_backend_keeps_the_json_keys_of_a_service_and_needs_no_external_
     _, backend = await shop("explain svc/shop -o json")
     _, other = await shop("explain svc/database -o json")
     assert json.loads(backend).keys() >= json.loads(other).keys()
-    assert len(backend.splitlines()) == 1
     assert "LB018" in other
     assert "LB018" not in backend
 
@@ -172,7 +171,7 @@ async def test_explain_follows_a_gateway_to_its_service_and_class(cluster: Clust
     await cluster.add(GATEWAYS, "main", spec={"gatewayClassName": "missing", "listeners": [LISTENER]})
     await cluster.set_status(GATEWAYS, "main", addresses=[{"value": "192.168.20.20"}])
     status, output = await shop(f"explain gateway/main -n {NAMESPACE}")
-    assert SENTENCE in output
+    assert ANNOUNCED in output
     assert "GatewayClass missing does not exist" in output
     assert "no route is attached" in output
     assert status == 1
@@ -248,7 +247,7 @@ async def test_partial_rbac_is_reported_and_output_stays_correct(cluster: Cluste
     where = ("--kubeconfig", str(cluster.server.kubeconfig), "--as", "somebody")
     assert await lbctl("explain", "svc/web", *where) == 0
     said = capsys.readouterr()
-    assert said.out.startswith(SENTENCE)
+    assert ANNOUNCED in said.out
     assert "cannot read EndpointSlice objects: no permission to list endpointslices" in said.err
     assert "cannot read Service objects" not in said.err
 
@@ -412,9 +411,9 @@ async def test_piped_output_is_not_wrapped_and_flags_may_be_abbreviated(
     monkeypatch.setenv("KUBECONFIG", str(cluster.server.kubeconfig))
     capsys.readouterr()
     assert await lbctl("explain", "web", "--out", "json", "--n", "default") == 0
-    (line,) = capsys.readouterr().out.splitlines()
-    await lbctl("explain", "web")
-    assert capsys.readouterr().out.splitlines()[0] == json.loads(line)["sentence"]
+    sentence = json.loads(capsys.readouterr().out)["sentence"]
+    await lbctl("who", "192.168.20.20")
+    assert capsys.readouterr().out.splitlines() == [sentence]
     await lbctl("complete", "--", "explain", "-n", "default", "svc/")
     assert capsys.readouterr().out == "svc/web\n"
 

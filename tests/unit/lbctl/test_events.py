@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from dataclasses import replace
 from typing import Any
 
@@ -73,19 +72,17 @@ def test_a_repeated_event_does_not_hide_a_move(events, moved_from):
 
 
 @pytest.mark.parametrize(
-    ("age_s", "terminal", "output", "shown"),
+    ("age_s", "output", "shown"),
     [
-        (-3, True, "text", "0s"),
-        (45, True, "text", "45s"),
-        (200, True, "text", "3m20s"),
-        (7205, True, "text", "2h"),
-        (101_000, True, "text", "1d4h"),
-        (45, True, "wide", "2026-01-01T00:00:00Z"),
-        (45, False, "text", "2026-01-01T00:00:00Z"),
+        (-3, "text", "0s"),
+        (45, "text", "45s"),
+        (200, "text", "3m20s"),
+        (7205, "text", "2h"),
+        (101_000, "text", "1d4h"),
+        (45, "wide", "2026-01-01T00:00:00Z"),
     ],
 )
-def test_a_terminal_shows_ages_and_a_pipe_times(age_s, terminal, output, shown, capsys, monkeypatch):
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
+def test_events_show_ages_and_with_wide_output_times(age_s, output, shown, capsys):
     facts = replace(a_cluster(a_service(), assigned("n1", 0)), read_at=1767225600 + age_s)
     render(facts, "", output)
     assert capsys.readouterr().out.splitlines()[1].split()[0] == shown

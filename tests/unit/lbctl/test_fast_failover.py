@@ -70,7 +70,7 @@ def test_a_warning_about_steering_does_not_say_that_it_works() -> None:
     status = {"component": "speaker", "node": "n1", "steering": STEERING | {"problem": "an eBPF proxy bypasses nftables"}}
     results = run_checks(a_cluster(a_pod("speaker", "n1"), statuses=(status,)))
     (result,) = (result for result in results if result.claim == "traffic steering works on every node")
-    assert (result.status, result.title) == ("WARN", "traffic steering is off or limited on some nodes")
+    assert (result.status, result.headline) == ("WARN", "Traffic steering unavailable")
 
 
 @pytest.mark.parametrize(("ready", "advice"), [([True, True], "Run at least three"), ([True, True, False], "Bring back")])

@@ -4,6 +4,7 @@ import json
 import sys
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from lbctl.analysis.doctor.probes import Probe
@@ -114,15 +115,21 @@ def test_bgp_has_routers_instead_of_a_node(run):
 
 
 @pytest.mark.parametrize(
-    ("detail", "text"),
+    ("election", "text"),
     [
-        ("n1 is first of n1, n3, n2 for 192.0.2.10", "Announced by n1 (next: n3, n2)"),
-        ("n1 is first of n1 for 2001:db8::10; it is in maintenance", "Announced by n1; it is in maintenance"),
-        ("n1 keeps it and is first of n1, n2 for 192.0.2.10", "Announced by n1 (next: n2), which keeps it"),
+        ({"ranking": ["n1", "n3", "n2"]}, "Announced by n1 (next: n3, n2)"),
+        ({"ranking": ["n1"], "detail": "n1 wins; it is in maintenance"}, "Announced by n1; it is in maintenance"),
+        ({"ranking": ["n1", "n2"], "sticky": True}, "Announced by n1 (next: n2), which keeps it"),
     ],
 )
-def test_the_node_hop_names_the_successors(run, detail, text):
-    assert run(owner(detail=detail))["hops"]["node"]["detail"] == text
+def test_the_node_hop_and_the_sentence_name_the_successors(run, election, text):
+    facts = owner()
+    plan = facts.speakers["n1"].plan
+    worded = {"detail": "n1 wins", "ranking_text": "n1 wins"} | election
+    plan.services["default/web"] = msgspec.structs.replace(plan.services["default/web"], **worded)
+    result = run(facts)
+    assert result["sentence"] == f"default/web has 192.0.2.10, a{text[1:]}."
+    assert result["hops"]["node"]["detail"] == text
 
 
 @pytest.mark.parametrize("name", [*HEALTHY, *FAULTY])
@@ -202,16 +209,14 @@ def test_a_protocol_that_no_service_on_the_ip_forwards_is_mentioned(run):
     assert "UDP" not in run(shared, pod)["hops"]["port 80/TCP"]["detail"]
 
 
-def test_a_terminal_gets_80_columns_and_a_pipe_the_sentence(run, monkeypatch):
-    facts = owner(detail="n1 is first of n1, n3, n2 for 192.0.2.10")
+def test_a_terminal_gets_80_columns(run, monkeypatch):
+    facts = owner()
     closed = replace(WEB, on_localhost=REFUSED, on_ip=REFUSED, declared=("80/TCP",))
-    assert run(facts, closed, output="text").splitlines()[0] == run(facts, closed)["sentence"]
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("TERM", "dumb")
     printed = run(facts, closed, output="text")
     assert max(map(len, printed.splitlines())) <= 80
-    assert "first of" not in printed
 
 
 def test_a_full_pool_is_not_said_to_lack_an_ip_family(capsys):

@@ -54,7 +54,7 @@ def write_kubeconfig(path, port):
 @pytest.mark.parametrize(
     ("command", "status", "words"),
     [
-        ("doctor --pre", 0, "no legacy MetalLB ConfigMap"),
+        ("doctor --pre -v", 0, "no old configuration is left"),
         ("probe 127.0.0.1 --port {port}", 0, "they need Linux"),
         ("status --socket speaker.sock", 2, "status sockets need Linux"),
         ("check docs/examples/pools.yaml", 0, "object"),

@@ -1,7 +1,6 @@
 """People get one finding and one remedy for each cause, and programs one for each node and Service."""
 
 import json
-import sys
 
 import pytest
 
@@ -22,10 +21,9 @@ def sessions_down(*causes):
     return with_only(routed(a_service()), [bgp(node, session) for node, session in sessions.items()])
 
 
-@pytest.fixture(params=["doctor", "piped doctor", "status", "dashboard"])
-def shown(request, capsys, monkeypatch):
+@pytest.fixture(params=["doctor", "status", "dashboard"])
+def shown(request, capsys):
     def show(facts):
-        monkeypatch.setattr(sys.stdout, "isatty", lambda: request.param != "piped doctor")
         if request.param == "dashboard":
             return page(view(facts), Freshness("1", "now", 0)).partition("</section>")[0]
         if request.param == "status":

@@ -56,7 +56,7 @@ def test_doctor_only_counts_the_checks_of_a_healthy_cluster(terminal, lbctl):
 def test_doctor_counts_each_reason_for_not_checking(lbctl):
     *lines, last = lbctl("doctor", a_cluster(unread="Node")).splitlines()
     reasons = [line for line in lines if line.lstrip().startswith("not checked: ")]
-    assert last.endswith(f"; {len(reasons)} not checked")
+    assert f"; {len(reasons)} not checked;" in last
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -67,7 +67,7 @@ def test_doctor_names_the_problem_and_not_the_claim(fault, terminal, lbctl):
     assert f"{code}: " in shown
     for result in run_checks(facts):
         if result.findings:
-            assert (result.title or result.claim) not in shown
+            assert result.claim not in shown
 
 
 def test_doctor_does_not_state_what_it_could_not_check(terminal, lbctl):
@@ -75,24 +75,21 @@ def test_doctor_does_not_state_what_it_could_not_check(terminal, lbctl):
     assert "UNKNOWN  not verified: no node is in maintenance" in lbctl("doctor", a_cluster(unread="Node"))
 
 
-def test_a_pipe_gets_every_check_under_its_title(lbctl):
+@pytest.mark.parametrize("command", ["doctor", "doctor -v", "status", "explain svc/web", "who 192.0.2.10"])
+def test_a_pipe_gets_the_words_of_a_terminal(command, terminal, lbctl):
     _, facts = FAULTS["port 7946 is closed to n3"]
-    lines = lbctl("doctor", facts).splitlines()
-    assert "  FAIL     all speakers are in the memberlist cluster" in lines
-    assert "  OK       no legacy MetalLB ConfigMap" in lines
+    piped = lbctl(command, facts)
+    terminal()
+    assert lbctl(command, facts).split() == piped.split()
 
 
-def test_status_marks_warnings_and_names_the_first_remedy(terminal, lbctl):
+def test_status_marks_warnings_and_names_the_first_remedy(lbctl):
     _, facts = FAULTS["port 7946 is closed to n3"]
     facts = replace(facts, configuration=cluster_with(a_pool("more", "198.51.100.7/24")).configuration)
-    piped = lbctl("status", facts)
-    assert "\nCODE   PROBLEM\nLB055  " in piped
-    terminal()
     shown = lbctl("status", facts)
     failures = shown.count("\nFAIL   LB")
     warnings = shown.count("\nWARN   LB")
     assert f"problems found: {failures}, warnings: {warnings}\n" in shown, shown
-    assert f"problems found: {failures}, warnings: {warnings}\n" in piped
     assert "\nFAIL   LB055  " in shown
     assert "\nWARN   LB172  " in shown
     assert "7946" in shown
