@@ -643,7 +643,7 @@ _ALL: Final = (
         "LB084",
         "Fast failover lacks its permission",
         "The speakers cannot mark a dead node's Pods.",
-        "Use the fast-failover component or fastFailover.enabled, not only the flag.",
+        "Apply manifests/base/12-fast-failover.yaml, or set the Helm value fastFailover.enabled. The flag alone is not enough.",
         Symptom.NONE,
     ),
     Code(

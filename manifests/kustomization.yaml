@@ -1,4 +1,5 @@
 # Install with `kubectl apply -k manifests/`, or without Kustomize: `kubectl apply -f manifests/crds -f manifests/base`.
+# That needs Kubernetes 1.30. On an older one, or to grant fewer permissions, apply overlays/basic.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -13,6 +14,7 @@ resources:
 - crds/servicel2statuses.yaml
 - base/00-namespace.yaml
 - base/10-rbac.yaml
+- base/12-fast-failover.yaml
 - base/15-reader.yaml
 - base/20-configmap.yaml
 - base/25-webhooks.yaml

@@ -37,6 +37,8 @@ _CLUSTER_SCOPED: Final = {
     "ClusterRoleBinding",
     "CustomResourceDefinition",
     "IngressClass",
+    "ValidatingAdmissionPolicy",
+    "ValidatingAdmissionPolicyBinding",
     "ValidatingWebhookConfiguration",
 }
 _PLURAL_ES: Final = ("s", "x", "ch")
@@ -224,6 +226,19 @@ def custom_resource(kind: str, name: str, version: str = "v1beta1", /, **spec: o
     """Return a custom resource of MetalLB."""
     metadata = {"name": name, "namespace": "metallb-system"}
     return {"apiVersion": f"metallb.io/{version}", "kind": kind, "metadata": metadata, "spec": spec}
+
+
+def basic_documents(paths: Iterable[Path] = MANIFESTS) -> Iterator[dict[str, Any]]:
+    """Yield our manifests as manifests/overlays/basic changes them, without the time that kustomize takes."""
+    for document in documents(paths):
+        if document["kind"] == "DaemonSet":
+            speaker = document["spec"]["template"]["spec"]["containers"][0]
+            speaker["args"] = [
+                flag for flag in speaker["args"] if not flag.startswith(("--traffic-steering", "--fast-failover"))
+            ]
+            speaker["securityContext"]["capabilities"]["add"].remove("NET_ADMIN")
+        if "fast-failover" not in document["metadata"]["name"]:
+            yield document
 
 
 def documents(paths: Iterable[Path]) -> Iterator[dict[str, Any]]:

@@ -26,7 +26,7 @@ async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FB
     async with behind_routers(stage, keep=keep) as fabric:
         for name, router in fabric.routers.items():
             reporter.print(f"{name} {stage.topology.machine(name).ip} runs {router.router.kind} in AS {router.router.asn}")
-        reporter.begin("Install metallb-py with traffic steering, an IPAddressPool, a BGPAdvertisement, BGPPeers and a Service")
+        reporter.begin("Install metallb-py, an IPAddressPool, a BGPAdvertisement, BGPPeers and a Service")
         await install(stage, reporter, TUTORIAL / "bgp.yaml", TUTORIAL / "bgp_service.yaml")
         address = await _show_routes(fabric, reporter)
         await direct_return.show_maintenance(fabric, reporter)

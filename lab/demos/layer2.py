@@ -26,7 +26,7 @@ CAFE_MANIFEST: Final = Path(__file__).with_name("ingress.yaml")
 
 
 async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FBT001 - Signature of Demo.run.
-    reporter.begin("Install metallb-py with traffic steering, an IPAddressPool, an L2Advertisement and a LoadBalancer Service")
+    reporter.begin("Install metallb-py, an IPAddressPool, an L2Advertisement and a LoadBalancer Service")
     await install(stage, reporter, TUTORIAL / "iptool.yaml", TUTORIAL / "test_service.yaml", namespace=SYSTEM)
     address = await _show_service(stage, reporter)
     ingress = await _show_ingress(stage, reporter)

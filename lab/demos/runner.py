@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.clients.kubectl import Kubectl
+from lab.clients.kubectl import MANIFESTS, Kubectl
 from lab.cluster import launch
 from lab.harness.stage import Stage
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths
@@ -23,8 +23,6 @@ from metallb_py.kube.errors import KubeError
 CRASH_LOOP_RESTARTS = 2
 """One restart is no crash: the demos cut a node's power."""
 LAST_LINES = 15
-WITH_STEERING = Path(__file__).parent
-"""A Kustomize overlay of the manifests."""
 
 
 class StepError(LabError):
@@ -119,12 +117,12 @@ def _message(error: BaseException) -> str:
 
 
 async def install(stage: Stage, reporter: Reporter, *files: Path, namespace: str = "") -> None:
-    """Apply the manifests with traffic steering, and then the given files, printing the commands."""
+    """Apply the manifests, and then the given files, printing the commands."""
 
     def each(paths: Iterable[Path]) -> list[str | Path]:
         return [word for path in paths for word in ("-f", _short(path))]
 
-    product: list[str | Path] = ["-k", _short(WITH_STEERING)]
+    product: list[str | Path] = ["-k", _short(MANIFESTS[0].parent)]
     for words in (product, [*(("-n", namespace) if namespace else ()), *each(files)]):
         reporter.print(f"$ kubectl apply {' '.join(map(str, words))}")
         reporter.print(stage.user.run("apply", *words))

@@ -3,7 +3,7 @@
 It measures, and judges nothing: each user has its own oracle.
 
     site = Site(paths)
-    apply_manifests(site, "recommended")
+    apply_manifests(site)
     site.wait_for_pods(SYSTEM)
     ...
     web = Target("web", ("192.168.20.70",))

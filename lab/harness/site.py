@@ -25,6 +25,8 @@ from speaker.decide.health import Check
 from speaker.health import status as health_status
 
 SYSTEM: Final = "metallb-system"
+BASIC: Final = ("without-fast-failover", "without-traffic-steering")
+"""The components that turn the manifests into the basic install."""
 
 
 class Site(Handle):

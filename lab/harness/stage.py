@@ -11,7 +11,7 @@ from typing import Any, Final, Self, TypeVar
 
 from config.crd import WEBHOOK_SERVICE
 from lab.clients.kubeconfig import admin_credentials
-from lab.clients.kubectl import MANIFESTS, CommandError, custom_resource
+from lab.clients.kubectl import MANIFESTS, CommandError, basic_documents, custom_resource
 from lab.cluster.base_handle import WEB_IMAGE
 from lab.harness.client import Client
 from lab.harness.site import SYSTEM, Site, load_balancer
@@ -58,7 +58,7 @@ class Stage(Site):
     @classmethod
     @asynccontextmanager
     async def set(cls, paths: Paths) -> AsyncIterator[Self]:
-        """Yield the running lab after installing metallb-py, a pool if there is none, and a web server per node."""
+        """Yield the running lab with the basic install, a pool if there is none, and a web server per node."""
         async with cls.opened(paths) as stage:
             await stage.install()
             await stage.add_pool()
@@ -66,11 +66,11 @@ class Stage(Site):
             yield stage
 
     async def install(self) -> None:
-        """Apply the manifests and wait until the controller and a speaker on every node are ready."""
+        """Apply the basic install, and wait until the controller and a speaker on every node are ready."""
         crds, base = MANIFESTS
         if not self.user.items(_OUR_CRDS):  # Applying them again would take the API server seconds.
             self.user.send(crds)
-        self.user.send(base)
+        self.user.apply_documents(basic_documents([base]), merged_by_server=True)
         await self.until_speakers_ready()
 
     async def until_configurable(self) -> None:

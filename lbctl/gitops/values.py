@@ -62,10 +62,11 @@ def _against_templates(release: Release) -> Iterator[Finding]:
     values = release.values
     if values.get("configInline"):
         yield _rejected("configInline", "convert it with lbctl migrate convert, apply the result and remove the key")
-    fast = _fast_failover_switch(values)
-    if fast and not at(values, "speaker.memberlist.enabled", default=True):
+    fast = "fastFailover.enabled"
+    asks_for_fast_failover = at(values, fast, default=False)
+    if asks_for_fast_failover and not at(values, "speaker.memberlist.enabled", default=True):
         yield _rejected(fast, "set speaker.memberlist.enabled: true")
-    if fast and at(values, "speaker.wanConfig", default=False):
+    if asks_for_fast_failover and at(values, "speaker.wanConfig", default=False):
         yield Finding(
             "speaker.wanConfig", IGNORED, "it turns fast failover off", f"remove it or {fast}", severity=Severity.WARNING
         )
@@ -84,20 +85,11 @@ def _against_templates(release: Release) -> Iterator[Finding]:
             yield _ignored(path, "it names MetalLB's image; set image.repository for a mirror")
 
 
-def _fast_failover_switch(values: Mapping[str, Any]) -> str:
-    """Return the path of the value that turns fast failover on; empty if it is off."""
-    if at(values, "recommended.enabled", default=False) and at(values, "recommended.fastFailover", default=True):
-        return "recommended.enabled"
-    if at(values, "fastFailover.enabled", default=False):
-        return "fastFailover.enabled"
-    return ""
-
-
 def _against_schema(value: Any, schema: Mapping[str, Any], path: str, *, shared: bool) -> Iterator[Finding]:
     known = schema.get("properties")
     if "enum" in schema and value not in schema["enum"]:
         yield _rejected(path, f"use one of {', '.join(filter(None, schema['enum']))}")
-    elif "boolean" in schema.get("type", ()) and not isinstance(value, bool):
+    elif "boolean" in schema.get("type", ()) and not isinstance(value, bool | None):
         yield _rejected(path, "use true or false, without quotes")
     elif isinstance(value, Mapping) and known:
         for key, inner in value.items():

@@ -123,7 +123,7 @@ def saved_file(speakers: Object) -> str:
 
 
 def _kustomization(install: Target) -> str:
-    return "manifests/overlays/recommended" if install.is_recommended else "manifests/"
+    return "manifests/" if install.is_recommended else "manifests/overlays/basic"
 
 
 def _kubectl(connection: Mapping[str, str]) -> str:

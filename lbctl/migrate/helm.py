@@ -200,8 +200,8 @@ def upgrade(
     wanted.update(dict.fromkeys(switches, True))
     if repository:
         wanted["image.repository"] = repository
-    if install.is_recommended or at(release.values, target.RECOMMENDED, default=False):  # --reuse-values would keep a true.
-        wanted[target.RECOMMENDED] = install.is_recommended
+    if not install.is_recommended:
+        wanted[target.RECOMMENDED] = False
 
     has_registry = bool(repository or at(release.values, "image.repository", ""))
     notes = [*_notes(release), *install.notes()]

@@ -35,6 +35,7 @@ class Target:
         if self.is_recommended:
             needs = "" if self.platform.kubernetes else ", which needs Kubernetes 1.30"
             yield f"This gives the recommended install{needs}. {PERMISSIONS}"
+            yield "Open UDP port 17478 between the nodes, or failover is slower, and connections break when an IP moves."
             if self.platform.no_steering:
                 yield f"Only fast failover will work, because {self.platform.no_steering} ({WITHOUT_KUBE_PROXY})."
             if self.platform.may_have_old_cilium:
@@ -57,4 +58,6 @@ def _obstacle(values: Mapping[str, Any], platform: Platform) -> str:
         return "the recommended one needs memberlist, and your values set speaker.memberlist.enabled to false"
     if at(values, "speaker.wanConfig", default=False):
         return "speaker.wanConfig in your values turns fast failover off"
+    if not at(values, "rbac.create", default=True) and not at(values, RECOMMENDED, default=False):
+        return "your values set rbac.create to false, so the speakers would lack the permissions for fast failover"
     return ""

@@ -22,7 +22,7 @@ spec:
       - name: speaker
         image: localhost/metallb-py:v0.14.0
         terminationMessagePolicy: FallbackToLogsOnError
-        args: [speaker, --port=9120, --log-level=info]
+        args: [speaker, --port=9120, --log-level=info, --traffic-steering, --fast-failover, --fast-failover-scope=All]
         env:
         - {name: METALLB_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: METALLB_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -49,11 +49,11 @@ spec:
           httpGet: {path: /readyz, port: 17472, host: 127.0.0.1}
           periodSeconds: 2
         securityContext:
-          # Packet sockets need CAP_NET_RAW, and Kubernetes grants added capabilities only to root.
+          # Packet sockets need NET_RAW, and traffic steering NET_ADMIN. Kubernetes grants added capabilities only to root.
           runAsUser: 0
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL], add: [NET_RAW]}
+          capabilities: {drop: [ALL], add: [NET_RAW, NET_ADMIN]}
           seccompProfile: {type: RuntimeDefault}
         volumeMounts:
         - {name: memberlist, mountPath: /etc/ml_secret_key, readOnly: true}

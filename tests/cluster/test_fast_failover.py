@@ -1,4 +1,4 @@
-"""The fast-failover component on real Kubernetes. The benchmark `outage` has the timings of the same power cut."""
+"""Fast failover alone, on real Kubernetes. The benchmark `outage` has the timings of the same power cut."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from tests.cluster.services import owner_of, unbroken_connections
 from tests.cluster.speakers import MARK, logs, marked
 from tests.support.marks import long
 
-pytestmark = pytest.mark.components("fast-failover")
-ROLE = f"--filename={MANIFESTS}/components/fast-failover/role.yaml"
+pytestmark = pytest.mark.components("without-traffic-steering")
+ROLE = f"--filename={MANIFESTS}/base/12-fast-failover.yaml"
 SPEAKER = f"system:serviceaccount:{NAMESPACE}:speaker"
 
 
@@ -77,7 +77,7 @@ def test_doctor_notices_a_firewall_and_a_revoked_permission_before_an_incident(c
         "ip6 nexthdr tcp tcp dport 10250 drop",
         f"ip saddr != {cluster.topology.control_plane.ip} tcp dport 10250 drop",
     )
-    cluster.kubectl("delete", ROLE)
+    cluster.kubectl("delete", "clusterrolebinding/metallb-system:fast-failover")
     try:
         with firewall(cluster, "n2", "input", *pings, *to_kubelet):
             wait_for(lambda: self_check(cluster) == ["WARN", "LB083", "LB084"], "both warnings", retry=CommandError)

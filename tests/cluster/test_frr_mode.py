@@ -138,7 +138,7 @@ def install_metallb_with_exporter(cluster: Cluster) -> None:
 
 
 def install_ours(cluster: Cluster) -> None:
-    documents = list(kubectl.documents(kubectl.MANIFESTS))
+    documents = list(kubectl.basic_documents())
     (daemon_set,) = (document for document in documents if document["kind"] == "DaemonSet")
     daemon_set["spec"]["template"]["spec"]["containers"][0]["env"].append({"name": "METALLB_BGP_TYPE", "value": "frr"})
     cluster.apply(*documents)

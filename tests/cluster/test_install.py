@@ -5,6 +5,7 @@ import json
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.waiting import wait_for
 from tests.support.manual.examples import code_block
+from tests.support.marks import recommended
 
 KINDS = "namespaces,crds,clusterroles,clusterrolebindings,validatingwebhookconfigurations"
 BUILT_IN = {f"namespace/{name}" for name in ("default", "kube-node-lease", "kube-public", "kube-system")}
@@ -42,6 +43,7 @@ def conditions(cluster: Cluster) -> set[str]:
     return {condition["type"].rpartition("/")[2] for condition in cluster.get("service/web")["status"]["conditions"]}
 
 
+@recommended
 def test_the_manifests_serve_a_client_and_uninstall_leaves_nothing(cluster_to_uninstall: Cluster) -> None:
     cluster = cluster_to_uninstall
     cluster.kubectl("delete", "service/web")

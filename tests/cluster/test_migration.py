@@ -321,7 +321,6 @@ def test_later_runs_of_deploy_lose_nothing(empty_cluster: Cluster, ips: dict[str
     clone.deploy(USUAL)
     before = users_state(cluster)
     assert before["ips"] == assigned
-    assert before["values"]["recommended"] == {"enabled": True}
 
     clone.shell(f"helm uninstall metallb -n {NAMESPACE}")
     wait_for(lambda: not cluster.get("pods", "-n", NAMESPACE)["items"], "the Pods to end")
@@ -341,7 +340,7 @@ def test_an_unfinished_migration_fails_over_and_marks_pods_only_by_a_majority_of
 ) -> None:
     """n3 keeps MetalLB's speaker, which does not vote."""
     cluster = empty_cluster
-    values = "--set=recommended.enabled=true,speaker.updateStrategy.type=OnDelete"
+    values = "--set=speaker.updateStrategy.type=OnDelete"
     cluster.helm("upgrade", "metallb", CHART, f"--namespace={NAMESPACE}", "--reuse-values", values)
     with losses(cluster, ips, "two nodes, with a cold ARP cache") as migration, cold_arp_cache(cluster):
         for node in ("n1", "n2"):

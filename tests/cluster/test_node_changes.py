@@ -8,7 +8,8 @@ from lab.clients.kubectl import CommandError
 from lab.cluster import handle
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults.model import Kill
-from lab.harness import events
+from lab.harness import events, testbed
+from lab.harness.site import BASIC
 from lab.waiting import wait_for
 from tests.cluster.services import health, owner_of, resolve
 from tests.cluster.speakers import logs
@@ -39,7 +40,7 @@ def test_a_single_node_announces_after_each_of_ten_boots_with_another_address(tm
     """After some boots the kubelet starts the speaker with the Pod IP from before. Here it does after every one."""
     with skip_if_missing(), handle.running(tmp_path, nodes=1) as cluster:
         node = cluster.topology.node("n1")
-        cluster.install()
+        testbed.install(cluster, *BASIC)
         cluster.kubectl("set", "env", "ds/speaker", "-n", NAMESPACE, "-c", "speaker", f"METALLB_ML_BIND_ADDR={node.ip}")
         cluster.wait_installed()
         ip = cluster.deploy_web()

@@ -33,7 +33,7 @@ def bed(tmp_path_factory):
         binaries.traefik()
         cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, stacked=True, owner=os.getpid(), cni=CNI)
     try:
-        apply_manifests(cluster, "recommended")
+        apply_manifests(cluster)
         cluster.deploy_ingress()
         layer2 = (address_pool("default"), custom_resource("L2Advertisement", "default"))
         wait_for(lambda: cluster.apply(*layer2), "the webhook to accept the pool", retry=CommandError)

@@ -38,7 +38,7 @@ from tests.cluster.steering import (
 from tests.support.marks import long, recommended
 
 pytestmark = pytest.mark.usefixtures("no_steering_errors")
-alone = pytest.mark.components("traffic-steering")
+alone = pytest.mark.components("without-fast-failover")
 CURL = ("curl", "--silent", "--noproxy", "*", "--max-time", "1")
 
 

@@ -94,7 +94,7 @@ def predictions(cluster, *words):
 
 
 @long
-@pytest.mark.components("recommended")
+@pytest.mark.components
 def test_a_power_cut_costs_what_was_predicted(cluster, traefik_ip):
     web_ip = cluster.external_ip("web")
     victim = owner_of(cluster, web_ip)

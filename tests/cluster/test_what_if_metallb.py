@@ -85,7 +85,7 @@ def test_neither_outage_exceeds_what_was_predicted_before_the_switch(empty_clust
     cluster.heal()
     cluster.wait_nodes()
     cluster.wait_installed()
-    cluster.helm("upgrade", "metallb", CHART, f"--namespace={NAMESPACE}", "--reuse-values", "--set=recommended.enabled=true")
+    cluster.helm("upgrade", "metallb", CHART, f"--namespace={NAMESPACE}", "--reuse-values")
     cluster.wait_installed()
     cluster.wait_installed("default")
 

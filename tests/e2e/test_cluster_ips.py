@@ -36,7 +36,7 @@ SAMPLES = 60
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     """Each node has a Pod that answers with its node's name and the client's IP. No Service is a LoadBalancer."""
     with running_lab("cluster-ips", proxy_mode=request.param) as lab:
-        apply_manifests(lab.handle, "recommended")
+        apply_manifests(lab.handle)
         made = Site(lab.paths)
         daemon_set = workloads.workload("DaemonSet", workloads.container("echo"))
         made.user.apply_documents([daemon_set, a_service("echo"), a_service("cached")])

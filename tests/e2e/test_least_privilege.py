@@ -5,6 +5,7 @@ What the kernel says of the processes is the judge, and whether clients get an a
 
 from __future__ import annotations
 
+import json
 import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from lab.clients.kubectl import basic_documents
 from lab.harness import events
 from lab.harness.site import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
@@ -20,7 +22,6 @@ from metallb_py.kube.resources import EVENTS, SERVICES, resource_of
 from tests.e2e.processes import exabgp_of, of_process
 from tests.e2e.stages import a_stage, good_answers
 from tests.support.labs import Lab
-from tests.support.manual.pages import ROOT
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "kubectl"), pytest.mark.asyncio(loop_scope="module")]
 
@@ -28,7 +29,6 @@ LAYER2_ONLY = (
     "kubectl -n metallb-system patch daemonset speaker --type json --patch '[{op: remove, "
     "path: /spec/template/spec/containers/1}]'"
 )
-BOTH = "kubectl replace --save-config --filename manifests/base/40-speaker.yaml"
 BGP_ONLY = """kubectl -n metallb-system patch daemonset speaker --type json --patch '
 - {op: add, path: /spec/template/spec/securityContext,
    value: {runAsNonRoot: true, runAsUser: 65534, runAsGroup: 65534, fsGroup: 65534}}
@@ -48,7 +48,7 @@ def capabilities(*numbers: int) -> dict[str, str]:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def stage(lab: Lab) -> AsyncIterator[Stage]:
-    """The lab with a Service; its speakers have the rights of the manifest again afterwards."""
+    """The lab with a Service; its speakers have the rights of the basic install again afterwards."""
     async with a_stage(lab, "web") as made:
         yield made
         give(lab)
@@ -81,11 +81,13 @@ def root_options(pid: int) -> list[str]:
 
 
 def give(lab: Lab, *commands: str) -> None:
-    """Run commands, after the one that restores the defaults."""
-    for command in (BOTH, *commands):
+    """Restore the basic install, and run commands."""
+    (daemon_set,) = (document for document in basic_documents() if document["kind"] == "DaemonSet")
+    lab.user.run("replace", "--save-config", "--filename=-", stdin=json.dumps(daemon_set))
+    for command in commands:
         kubectl, *words = shlex.split(command)
         assert kubectl == "kubectl"
-        lab.user.run(*(str(ROOT / word) if word.startswith("manifests/") else word for word in words))
+        lab.user.run(*words)
     events.replace_all_speakers(lab.handle)
 
 

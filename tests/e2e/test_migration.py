@@ -13,10 +13,9 @@ from typing import Any
 import pytest
 import yaml
 
+from lab.clients.kubectl import basic_documents
 from tests.support.manual.pages import LAB, ROOT, Step, run, steps, unchecked
 from tests.support.programs import METALLB
-from tools.release.manifest import combined_manifest
-from tools.release.product import product
 
 PAGE = ROOT / "docs" / "how-to" / "migrate-from-metallb.md"
 VERSION = "v0.16.2"
@@ -30,7 +29,7 @@ RIGHTS = [
 
 def metallbs_manifest() -> str:
     """What MetalLB's manifest installs, as far as the lab can run it: one container for each part, without BGP's."""
-    documents = [one for one in yaml.safe_load_all(combined_manifest(product())) if one]
+    documents = list(basic_documents())
     for one in documents:
         if one["kind"] in {"DaemonSet", "Deployment"}:
             pod = one["spec"]["template"]["spec"]
@@ -85,7 +84,7 @@ def test_a_switch_and_the_printed_rollback_keep_all_ips(tmp_path: Path) -> None:
     """The lab runs only images with our name, so lbctl sees no MetalLB to plan for, or to save."""
     _, convert = steps(PAGE.read_text())
     move = unchecked(
-        "kubectl apply -k manifests/overlays/recommended",
+        "kubectl apply -k manifests/",
         "kubectl rollout status daemonset/speaker -n metallb-system",
         "lbctl migrate plan | sed -n '/^To roll back:/,/^$/p' | grep '^  ' > ~/rollback.sh",
         "cp ~/metallb-native.yaml ~/$(grep -o 'metallb-rollback-[0-9a-f]*.yaml' ~/rollback.sh | sort -u)",

@@ -20,7 +20,7 @@ import pytest
 
 from config.gateway import GATEWAY
 from config.model import EXCLUDE_LABEL
-from lab.clients.kubectl import MANIFESTS, CommandError, custom_resource
+from lab.clients.kubectl import CommandError, basic_documents, custom_resource
 from lab.harness.site import SYSTEM
 from lab.observation import daemons
 from lab.routers import fabric
@@ -125,7 +125,7 @@ class Cluster:
 
     def __init__(self, lab, site):
         self.lab, self.site, self.user = lab, site, lab.user
-        self.user.send(*MANIFESTS)
+        self.user.apply_documents(basic_documents(), merged_by_server=True)
         self.user.run("delete", "validatingwebhookconfigurations", "--all")  # A profile's firewall may block them.
         self._stop_speakers()
         self._containers = self.user.get("DaemonSet", "speaker", namespace=SYSTEM)["spec"]["template"]["spec"]["containers"]

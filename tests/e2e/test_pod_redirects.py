@@ -34,7 +34,7 @@ DUAL_STACK = {"ipFamilyPolicy": "RequireDualStack"}
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
     with running_lab("pod-redirects") as made:
-        apply_manifests(made.handle, "recommended")
+        apply_manifests(made.handle)
         yield made
 
 

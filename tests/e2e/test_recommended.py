@@ -36,7 +36,7 @@ SELF_CHECKS = ("fast failover can act", "traffic steering works on every node", 
 def lab() -> Iterator[Lab]:
     """A lab for this file alone, because the session's has the basic install."""
     with running_lab("recommended") as made:
-        apply_manifests(made.handle, "recommended")
+        apply_manifests(made.handle)
         yield made
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from lab.clients.kubectl import MANIFESTS
 from lab.waiting import wait_for
+from tests.e2e.installed import install
 from tests.e2e.processes import of_process
 from tests.e2e.workloads import a_deployment, pods_of, ready_pods
 from tests.support.labs import Lab
@@ -21,7 +21,7 @@ def delete(lab: Lab, name: str) -> None:
 
 
 def test_the_daemons_have_the_users_and_capabilities_of_their_manifests(lab: Lab) -> None:
-    lab.user.send(*MANIFESTS)
+    install(lab)
     wait_for(
         lambda: len(lab.pids("speaker-", "speaker")) == len(lab.pids("speaker-", "bgp")) == 3 and lab.pids("controller-"),
         "all are running",
@@ -42,7 +42,7 @@ def test_the_daemons_have_the_users_and_capabilities_of_their_manifests(lab: Lab
 
 
 def test_pod_sees_only_its_own_files(lab: Lab) -> None:
-    lab.user.send(*MANIFESTS)
+    install(lab)
     pid = wait_for(lambda: lab.pids("controller-"), "a controller").popitem()[1]
     state = Path(f"/proc/{pid}/root{lab.paths.root}")
     wait_for(lambda: list(state.iterdir()) == [state / "pods"], "of the lab's files only the Pods' directory is there")

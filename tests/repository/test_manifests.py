@@ -7,12 +7,14 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.installs.manifests import MANIFESTS, RECOMMENDED, built, by_name, with_components
+from lab.clients.kubectl import basic_documents
+from lab.harness.site import BASIC
+from tests.support.installs.manifests import MANIFESTS, built, by_name, with_components
 from tests.support.marks import system
 from tools.release.manifest import combined_manifest
 from tools.release.product import product
 
-COMPONENTS = sorted(path.name for path in (MANIFESTS / "components").iterdir() if path.name not in RECOMMENDED)
+COMPONENTS = sorted(path.name for path in (MANIFESTS / "components").iterdir() if path.name not in BASIC)
 
 pytestmark = [system, pytest.mark.needs("kubectl")]
 
@@ -23,14 +25,12 @@ def test_the_folders_kustomize_and_the_one_file_install_the_same() -> None:
     assert applied == built(MANIFESTS) == by_name(yaml.safe_load_all(combined_manifest(product())))
 
 
-@pytest.mark.parametrize(
-    ("overlay", "components"),
-    [
-        ("recommended", ["recommended"]),
-    ],
-)
-def test_an_overlay_is_the_basic_install_with_its_components(overlay: str, components: list[str], tmp_path: Path) -> None:
-    assert built(MANIFESTS / "overlays" / overlay) == with_components(tmp_path, *components)
+def test_the_overlay_its_components_and_the_lab_give_the_same_basic_install(tmp_path: Path) -> None:
+    assert built(MANIFESTS / "overlays" / "basic") == with_components(tmp_path, *BASIC) == by_name(basic_documents())
+
+
+def test_a_kustomization_that_still_lists_the_component_recommended_gets_the_default(tmp_path: Path) -> None:
+    assert with_components(tmp_path, "recommended") == built(MANIFESTS)
 
 
 def test_folders_that_are_applied_as_they_are_hold_nothing_but_objects() -> None:

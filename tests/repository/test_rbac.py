@@ -20,8 +20,7 @@ ROOT = Path(__file__).parents[2]
 ROLES = (
     "manifests/base/10-rbac.yaml",
     "manifests/components/gateway-addresses/role.yaml",
-    "manifests/components/fast-failover/role.yaml",
-    "manifests/components/fast-failover-all-services/role.yaml",
+    "manifests/base/12-fast-failover.yaml",
 )
 VERBS = {"get", "list", "list_all", "create", "update", "patch", "delete", "open_watch", "post"}
 WATCHING = {"Reflector", "watch", "_reflector"}

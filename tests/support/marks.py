@@ -13,4 +13,5 @@ LONG = os.environ.get("METALLB_LONG_TESTS") == "1"
 long = pytest.mark.opt_in(LONG, reason="long test: set METALLB_LONG_TESTS=1")
 upgrade = pytest.mark.opt_in(os.environ.get("METALLB_UPGRADE_TESTS") == "1", reason="upgrade: set METALLB_UPGRADE_TESTS=1")
 
-recommended = pytest.mark.components("recommended")
+recommended = pytest.mark.components()
+"""For tests on the shared cluster: the manifests as they are. Without a `components` mark, it has the basic install."""

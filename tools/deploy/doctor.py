@@ -15,7 +15,7 @@ from tools.deploy.values import Settings
 _ABOUT_RECOMMENDED: Final = frozenset({"LB240", "LB241"})
 
 
-def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Settings) -> None:
+def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Settings, *, has_fast_failover: bool) -> None:
     """Print the warnings; raise DeployError for the problems that the values do not solve."""
     planned = ("-f", pool_file) if pool_file else ()
     command = cluster.lbctl("doctor", "--pre", *planned, "--metallb-namespace", namespace, "-o", "json")
@@ -25,7 +25,6 @@ def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Se
             f"lbctl cannot check the cluster: {shell.complaint(result)}", "Use an administrator's context.", command
         )
     solved = solved_codes(settings)
-    has_fast_failover = settings.get("recommended.enabled") or settings.get("fastFailover.enabled")
     problems = []
     for outcome in json.loads(result.stdout):
         shell.detail(f"  {outcome['status']:7}  {outcome['headline']}")

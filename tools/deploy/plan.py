@@ -129,7 +129,9 @@ def _check(cluster: Cluster, options: Options) -> Plan:
         shell.note(cluster.advice(ingress.inspect(cluster, record.ingress).summary))
 
     shell.step("Running the checks of lbctl doctor --pre")
-    doctor.check(cluster, release.namespace, pool.FILE if ranges else None, values.flattened(merged.values))
+    has_fast_failover = "speaker" in rehearsal.pods and "--fast-failover" in rehearsal.pods["speaker"]["containers"][0]["args"]
+    pool_file = pool.FILE if ranges else None
+    doctor.check(cluster, release.namespace, pool_file, values.flattened(merged.values), has_fast_failover=has_fast_failover)
     skipped = [node for node in all_nodes if node.name in options.skip_nodes]
     if release.exists and "speaker" in rehearsal.pods:
         nodes.warn_of_stall(skipped, rehearsal.pods["speaker"]["nodeSelector"])

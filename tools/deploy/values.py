@@ -56,7 +56,7 @@ def require_small(file: Path) -> None:
 
 
 def read(file: Path, release: Release, identity: str) -> Values:
-    """Return the user's values. A missing values.yaml starts from the release's own, so that an upgrade turns nothing on."""
+    """Return the user's values. A missing values.yaml starts from the release's own, so that an upgrade keeps them."""
     if file == DEFAULT_FILE and not file.exists():
         first_line = f"{CLUSTER_LINE}{identity}\n"
         if not release.exists:
@@ -140,7 +140,7 @@ _Dumper.add_implicit_resolver("tag:yaml.org,2002:float", re.compile(r"^[-+.\d][-
 
 def _as_file(values: Document) -> str:
     kept = users_part(values)
-    heading = f"# Your Helm values. {EXAMPLE} has the recommended ones, and docs/reference/helm-values.md lists all.\n"
+    heading = "# Your Helm values. docs/reference/helm-values.md lists all.\n"
     return heading + yaml.dump(kept, Dumper=_Dumper) if kept else heading
 
 

@@ -16,7 +16,7 @@ import yaml
 from metallb_py.telemetry import tls
 from tools.release.product import CHART, ROOT
 
-SHARED: Final = ("crds/*.yaml", "*/prometheus/alerts.yaml", "*/prometheus/dashboard.json", "*/fast-failover/policy.yaml")
+SHARED: Final = ("crds/*.yaml", "*/prometheus/alerts.yaml", "*/prometheus/dashboard.json", "base/12-fast-failover.yaml")
 LBCTL_SCHEMA: Final = ROOT / "lbctl" / "gitops" / "values.schema.json"
 DESCRIPTION: Final = "# -- "
 BOOLEAN_SECTIONS: Final = frozenset({"recommended", "fastFailover", "migration", "rbac", "crds"})

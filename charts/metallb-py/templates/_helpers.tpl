@@ -3,6 +3,7 @@ Every template starts with this. Once per render it completes .Values and adds t
   .Running  the release's workloads in the cluster (_migration.tpl)
   .Names    name prefixes and selectors (_names.tpl)
   .Images   the image of each component (_images.tpl)
+  .LeftOut  the recommended features that cannot work here (_values.tpl)
   .Ignored  the values that have no effect (_values.tpl)
 */}}
 {{- define "metallb-py.init" -}}

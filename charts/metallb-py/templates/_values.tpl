@@ -11,20 +11,47 @@ are filled in again from defaults.yaml, a generated copy: templates cannot read 
 {{- include "metallb-py.applyRecommended" . }}
 {{- end }}
 
-{{/* Turns the recommended features on. `.Overridden` gets the values that this changes, by feature. */}}
+{{/*
+Turns the recommended features on. While recommended.enabled is unset, a feature's own values win, so that whoever has turned one
+off does not get its permissions. `.Overridden` gets the values that `true` changes, and `.LeftOut` the obstacles, both by feature.
+*/}}
 {{- define "metallb-py.applyRecommended" -}}
 {{- $_ := set . "Overridden" dict }}
+{{- $_ := set . "LeftOut" dict }}
+{{- $recommended := .Values.recommended }}
 {{- range $feature, $wanted := dict "fastFailover" (dict "enabled" true "scope" "All") "trafficSteering" (dict "enabled" true) }}
-  {{- if and $.Values.recommended.enabled (get $.Values.recommended $feature) }}
+  {{- $own := get $.Values $feature }}
+  {{- $isDeclined := has false (list $recommended.enabled (get $recommended $feature) ($recommended.enabled | default $own.enabled)) }}
+  {{- $obstacle := include "metallb-py.obstacle" (list $ $feature) }}
+  {{- if $isDeclined }}
+  {{- else if $obstacle }}
+    {{- if not $own.enabled }}{{ $_ := set $.LeftOut $feature $obstacle }}{{ end }}
+  {{- else }}
     {{- $changed := list }}
     {{- range $key, $value := $wanted }}
-      {{- if ne (toString $value) (toString (index $.Values $feature $key)) }}
+      {{- if has (index $own $key) (list nil "") }}
+        {{- $_ := set $own $key $value }}
+      {{- else if and $recommended.enabled (ne (toString $value) (toString (index $own $key))) }}
         {{- $changed = append $changed (printf "%s.%s=%v" $feature $key $value) }}
+        {{- $_ := set $own $key $value }}
       {{- end }}
     {{- end }}
     {{- if $changed }}{{ $_ := set $.Overridden $feature $changed }}{{ end }}
-    {{- $_ := set $.Values $feature (mergeOverwrite (deepCopy (get $.Values $feature)) $wanted) }}
   {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* (list $ FEATURE): why a recommended feature is left out; empty if it is not. */}}
+{{- define "metallb-py.obstacle" -}}
+{{- $values := (first .).Values }}
+{{- $cluster := (first .).Capabilities }}
+{{- if not $values.speaker.memberlist.enabled }}speaker.memberlist.enabled is false
+{{- else if and ($cluster.APIVersions.Has "security.openshift.io/v1") (not $values.recommended.enabled) }}this is OpenShift
+{{- else if eq (last .) "trafficSteering" }}
+  {{- if not $values.speaker.layer2 }}it needs root, which speaker.layer2=false takes away{{ end }}
+{{- else if semverCompare "< 1.30.0-0" $cluster.KubeVersion.Version }}it needs Kubernetes 1.30, and this is {{ $cluster.KubeVersion.Version }}
+{{- else if $values.speaker.wanConfig }}speaker.wanConfig takes over 30 s to detect a dead node
+{{- else if not (or $values.rbac.create $values.recommended.enabled) }}rbac.create is false, so the speakers would lack its permissions
 {{- end }}
 {{- end }}
 

@@ -10,7 +10,7 @@
   {{- if not (or $speaker.layer2 $speaker.bgp) }}
     {{- fail "speaker.layer2 and speaker.bgp are both off, so nothing would be announced: turn one on, or set speaker.enabled=false" }}
   {{- else if and (not $speaker.layer2) .Values.trafficSteering.enabled }}
-    {{- fail "speaker.layer2=false runs the speaker without root, which traffic steering needs: turn off trafficSteering.enabled and recommended.trafficSteering" }}
+    {{- fail "speaker.layer2=false runs the speaker without root, which traffic steering needs: turn off trafficSteering.enabled" }}
   {{- end }}
   {{- if not (regexMatch "^[0-9]+$" (toString $speaker.gratuitousARPInterval)) }}
     {{- fail "speaker.gratuitousARPInterval: use a number of seconds, such as 60" }}

@@ -6,11 +6,10 @@
 {{- end }}
 
 {{- if .Values.fastFailover.enabled }}
-  {{- $switch := ternary "recommended.enabled" "fastFailover.enabled" (and .Values.recommended.enabled .Values.recommended.fastFailover) }}
   {{- if semverCompare "< 1.30.0-0" .Capabilities.KubeVersion.Version }}
-    {{- fail (print $switch " needs ValidatingAdmissionPolicy: upgrade to Kubernetes 1.30 or turn it off") }}
+    {{- fail "fastFailover.enabled needs ValidatingAdmissionPolicy: upgrade to Kubernetes 1.30 or turn it off" }}
   {{- else if not .Values.speaker.memberlist.enabled }}
-    {{- fail (print $switch " needs memberlist to detect dead nodes: set speaker.memberlist.enabled=true") }}
+    {{- fail "fastFailover.enabled needs memberlist to detect dead nodes: set speaker.memberlist.enabled=true" }}
   {{- end }}
 {{- end }}
 
@@ -50,6 +49,9 @@
 {{- end }}
 
 {{- /* `helm template` and parent charts do not show NOTES.txt. */}}
+{{- range $feature, $obstacle := .LeftOut }}
+# left out: {{ $feature }}, because {{ $obstacle }}
+{{- end }}
 {{- range keys .Ignored | sortAlpha }}
 # ignored value: {{ . }}
 {{- end }}

@@ -51,8 +51,7 @@ def set_up(stack: ExitStack, install: Install, images: Mapping[Path, bytes]) -> 
         testbed.install_metallb(cluster, install.folder)
     else:
         cluster.load_image(images[install.folder])
-        components = [] if install.kind == "default" else [install.kind]
-        apply_manifests(cluster, *components, manifests=install.folder / "manifests")
+        apply_manifests(cluster, *install.components, manifests=install.folder / "manifests")
         cluster.wait_installed()
     cluster.deploy_web()
     return cluster

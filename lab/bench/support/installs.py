@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from config import yaml_text
 from lab.bench.support import products
+from lab.harness.site import BASIC
 from lab.harness.stage import Stage
 from lab.paths import REPO_ROOT
 from lab.waiting import until
@@ -30,6 +31,13 @@ class Install:
 
     kind: str
     folder: Path
+
+    @property
+    def components(self) -> tuple[str, ...]:
+        """The Kustomize components that give this kind. In a checkout of 0.14, the base is the basic install."""
+        if self.kind == "recommended":
+            return ("recommended",)
+        return tuple(name for name in BASIC if (self.folder / "manifests" / "components" / name).is_dir())
 
     def __str__(self) -> str:
         return f"{self.kind} ({self.folder.name})"
@@ -82,7 +90,7 @@ def _manifests(stage: Stage, install: Install) -> list[dict[str, Any]]:
         return products.metallb_in_lab()
     with tempfile.TemporaryDirectory() as folder:
         base = os.path.relpath(install.folder / "manifests", folder)
-        components = [] if install.kind == "default" else [f"{base}/components/{install.kind}"]
+        components = [f"{base}/components/{name}" for name in install.components]
         overlay = {"resources": [base], "components": components}
         Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
         documents: list[dict[str, Any]] = list(yaml_text.load_all(stage.user.run("kustomize", folder)))

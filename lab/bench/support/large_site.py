@@ -47,7 +47,7 @@ SYSTEM: Final = "metallb-system"
 SPEAKER_PODS: Final = f"/api/v1/namespaces/{SYSTEM}/pods"
 CUSTOM: Final = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}"
 FLAGS: Final = {"default": (), "recommended": ("--fast-failover", "--fast-failover-scope=All", "--traffic-steering")}
-_INSTALLED: Final = ("base/00*", "crds/*", "base/10*", "components/fast-failover*/[pr]o*")
+_INSTALLED: Final = ("base/00*", "crds/*", "base/10*", "base/12*")
 _HEALTH_PORT: Final = 17472
 
 

@@ -11,20 +11,20 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from lab.clients.kubectl import MANIFESTS, documents
+from lab.clients.kubectl import basic_documents
 from lab.cluster import metallb
 from lab.cluster.handle import Cluster
 from lab.harness import testbed
-from lab.harness.site import apply_manifests
+from lab.harness.site import BASIC, apply_manifests
 from lab.harness.stage import Stage
 from lab.paths import REPO_ROOT, LabError
 
 COMPONENTS: Final = {
-    "default": (),
-    "fast-failover": ("fast-failover",),
-    "recommended": ("recommended",),
-    "plain-bfd": ("recommended",),
-    "route-failover": ("recommended",),
+    "default": BASIC,
+    "fast-failover": ("without-traffic-steering",),
+    "recommended": (),
+    "plain-bfd": (),
+    "route-failover": (),
     "strict-network": ("recommended", "strict-network"),
 }
 """Our installs, each with its components of manifests/components.
@@ -110,7 +110,7 @@ def _with_speaker_of(commit: str) -> list[dict[str, Any]]:
     archive = subprocess.check_output(["git", "-C", REPO_ROOT, "archive", commit])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "^./(tests|lab)/", "."], cwd=folder, check=True)
-    manifests = list(documents(MANIFESTS))
+    manifests = list(basic_documents())
     (container,) = (one["spec"]["template"]["spec"]["containers"][0] for one in manifests if one["kind"] == "DaemonSet")
     script = f"import os, sys; os.chdir({str(folder)!r}); os.execv(sys.executable, [sys.executable, '-m', 'speaker'])"
     container |= {"command": ["python3", "-c", script], "args": []}

@@ -1,7 +1,4 @@
-# The recommended install: fast failover for all Services, with traffic steering. Use it instead of these components, not beside them.
+# Changes nothing: the base is the recommended install. Kustomizations written for 0.14 may still list it.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
-components:
-- ../fast-failover
-- ../fast-failover-all-services
-- ../traffic-steering
+resources: []

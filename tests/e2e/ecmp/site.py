@@ -54,7 +54,7 @@ class EcmpSite(Site):
         network.put_clients_behind_router(self)
         if two_racks:
             self.gateways.append(network.move_last_node_to_second_rack(self))
-        apply_manifests(self, "recommended")
+        apply_manifests(self)
         self.set_routers(fabric.configurations(self.topology, kinds=[Kind.BIRD], hold_time_s=HOLD_TIME_S))
         workloads = {setup.workload for setup in self.ips}
         self.user.apply_documents(objects.workload(workload, VICTIM, pre_stop_s=0) for workload in workloads)

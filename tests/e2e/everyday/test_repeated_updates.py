@@ -9,7 +9,7 @@ from contextlib import nullcontext
 import pytest
 
 from lab.harness import events
-from lab.harness.site import apply_manifests
+from lab.harness.site import BASIC, apply_manifests
 from lab.waiting import wait_for
 from tests.e2e.everyday.oracle import Event
 from tests.e2e.everyday.site import OTHER, VICTIM, EverydaySite
@@ -26,7 +26,7 @@ PRE_STOP_S = 5
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
     with running_lab("repeated-updates") as made:
-        apply_manifests(made.handle)
+        apply_manifests(made.handle, *BASIC)
         yield made
 
 

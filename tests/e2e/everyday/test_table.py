@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from lab.harness.site import apply_manifests
+from lab.harness.site import BASIC, apply_manifests
 from tests.e2e.everyday import steps
 from tests.e2e.everyday.site import SLOW_S, EverydaySite
 from tests.support.labs import Lab, running_lab
@@ -30,7 +30,7 @@ EVENTS = [
 ]
 
 
-@pytest.fixture(scope="module", params=["default", pytest.param("recommended", marks=long), pytest.param("direct", marks=long)])
+@pytest.fixture(scope="module", params=["basic", pytest.param("recommended", marks=long), pytest.param("direct", marks=long)])
 def install(request: pytest.FixtureRequest) -> str:
     """The third is the recommended install again, for the set-ups with direct server return."""
     return request.param
@@ -39,7 +39,7 @@ def install(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def lab(install: str) -> Iterator[Lab]:
     with running_lab(f"everyday-{install}") as made:
-        components = [] if install == "default" else ["recommended"]
+        components = BASIC if install == "basic" else ()
         apply_manifests(made.handle, *components)
         yield made
 
@@ -49,7 +49,7 @@ def site(lab: Lab, install: str) -> EverydaySite:
     modes = MODES if LONG else (LAYER2, BGP)
     if install == "direct":
         modes = DIRECT_MODES
-    made = EverydaySite(lab.paths, modes, recommended=install != "default")
+    made = EverydaySite(lab.paths, modes, recommended=install != "basic")
     made.build()
     return made
 

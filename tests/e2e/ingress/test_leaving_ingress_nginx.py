@@ -82,7 +82,7 @@ def test_documented_migration_loses_no_request(shop: Shop) -> None:
 
 
 @long
-@pytest.mark.parametrize("own_lab", [(3, "recommended")], ids=["recommended"], indirect=True)
+@pytest.mark.parametrize("own_lab", [(3,)], ids=["recommended"], indirect=True)
 def test_the_migration_and_an_update_of_traefik_lose_nothing(own_shop: Shop) -> None:
     assert_migration_loses_nothing(own_shop)
     user = own_shop.lab.user

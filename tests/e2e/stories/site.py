@@ -20,7 +20,7 @@ from lab.cluster.host import Service as HostService
 from lab.harness import events
 from lab.harness import site as harness
 from lab.harness.events import WEB_LABEL
-from lab.harness.site import SYSTEM, apply_manifests
+from lab.harness.site import BASIC, SYSTEM, apply_manifests
 from lab.harness.traffic import Target
 from lab.paths import REPO_ROOT, Paths
 from lab.supervision import lifecycle
@@ -76,7 +76,7 @@ class Site(harness.Site):
         if not layout.proxy_health_port:
             self._move_proxy_ports()
         network.build(self, layout)
-        components = ["recommended"] if layout.recommended else []
+        components = () if layout.recommended else BASIC
         apply_manifests(self, *components)
         self.user.patch("Deployment", "controller", {"spec": {"replicas": 0}}, namespace=SYSTEM)
         self.user.run("delete", "validatingwebhookconfigurations", "--all")

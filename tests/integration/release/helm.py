@@ -20,8 +20,6 @@ from tools.release.chart import CHART
 Values = dict[str, Any]
 NAMESPACE = "metallb-system"
 EVERYTHING = """
-fastFailover: {enabled: true, scope: All}
-trafficSteering: {enabled: true}
 rbac: {asking: true, applicationReader: true}
 controller: {replicas: 2, gatewayAddresses: true}
 speaker: {bgp: false}

@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
+from lab.harness.site import BASIC
 from tests.integration.release.helm import EVERYTHING, NAMESPACE, Values, ignored, template
-from tests.support.installs.manifests import MANIFESTS, RECOMMENDED, Objects, by_name, with_components
+from tests.support.installs.manifests import MANIFESTS, Objects, by_name, with_components
 from tests.support.installs.newest_metallb import NEWEST
 from tests.support.marks import LONG
 from tools.release.chart import CHART, generated
@@ -68,18 +69,49 @@ def test_the_defaults_render_the_manifests(tmp_path: Path) -> None:
 @pytest.mark.needs("kubectl")
 def test_the_switches_render_the_components(tmp_path: Path) -> None:
     names = [
-        path.name for path in (MANIFESTS / "components").iterdir() if not path.name.startswith(("ingress-nginx", "recommended"))
+        path.name for path in (MANIFESTS / "components").iterdir() if not path.name.startswith(("ingress-nginx", "without-"))
     ]
     service_monitors = objects((MANIFESTS / "components" / "prometheus" / "service-monitors.yaml").read_text())
     assert comparable(objects(template(EVERYTHING))) == comparable(with_components(tmp_path, *names) | service_monitors)
 
 
 @pytest.mark.needs("kubectl")
-def test_one_value_and_one_component_give_the_recommended_install(tmp_path: Path) -> None:
-    component = with_components(tmp_path, "recommended")
-    assert component == with_components(tmp_path, *RECOMMENDED)
-    chart = template("{recommended: {enabled: true}, prometheus: {scrapeAnnotations: true}}")
-    assert comparable(objects(chart)) == comparable(component)
+@pytest.mark.parametrize(
+    ("flags", "components"),
+    [
+        ("--set=recommended.enabled=false", BASIC),
+        ("--set=recommended.trafficSteering=false", ["without-traffic-steering"]),
+        ("--set=trafficSteering.enabled=false", ["without-traffic-steering"]),
+        ("--set=fastFailover.enabled=false", ["without-fast-failover"]),
+        ("--set=recommended.enabled=true,fastFailover.enabled=false,trafficSteering.enabled=false", []),
+        ("--kube-version=1.29.4", ["without-fast-failover"]),
+        ("--kube-version=1.29.4 --set=recommended.enabled=true", ["without-fast-failover"]),
+        ("--api-versions=security.openshift.io/v1", BASIC),
+    ],
+)
+def test_a_feature_that_is_declined_or_cannot_work_gets_no_permission(
+    tmp_path: Path, flags: str, components: list[str]
+) -> None:
+    chart = template("prometheus: {scrapeAnnotations: true}", *flags.split())
+    assert comparable(objects(chart)) == comparable(with_components(tmp_path, *components))
+
+
+@pytest.mark.parametrize(
+    ("flag", "left_out"),
+    [
+        ("--kube-version=1.29.4", ["fastFailover"]),
+        ("--set=speaker.memberlist.enabled=false", ["fastFailover", "trafficSteering"]),
+        ("--set=speaker.wanConfig=true", ["fastFailover"]),
+        ("--set=speaker.layer2=false", ["trafficSteering"]),
+        ("--set=rbac.create=false", ["fastFailover"]),
+        ("--set=rbac.create=false,recommended.enabled=true", []),
+    ],
+)
+def test_the_chart_names_what_it_leaves_out(flag: str, left_out: list[str]) -> None:
+    text = template("", flag)
+    assert re.findall(r"(?m)^# left out: (\w+)", text) == left_out
+    assert ("--fast-failover" in text) == ("fastFailover" not in left_out)
+    assert ("--traffic-steering" in text) == ("trafficSteering" not in left_out)
 
 
 @pytest.mark.parametrize(
@@ -148,6 +180,7 @@ def with_value(values: Values, path: tuple[str, ...], value: object) -> Values:
 
 def test_every_value_has_an_effect() -> None:
     everything = yaml.safe_load(EVERYTHING) | {"naming": "metallb", "crds": {"enabled": False}}
+    everything |= {"fastFailover": {"enabled": True, "scope": "All"}, "trafficSteering": {"enabled": True}}
     need_memberlist = {"fastFailover": {}, "trafficSteering": {}}
     without = everything | need_memberlist
     current = dict(leaves(yaml.safe_load((CHART / "values.yaml").read_text()))) | dict(leaves(everything))
@@ -276,7 +309,9 @@ def test_metallb_naming_gives_its_names_and_selectors(release: str, values: str,
 
 def test_the_values_of_a_release_without_a_marking_scope_do_not_widen_it(tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "chart")
-    (chart / "values.yaml").write_text("fastFailover: {enabled: true}")  # What --reuse-values does.
+    (chart / "values.yaml").write_text(
+        "{recommended: {enabled: false}, fastFailover: {enabled: true}}"
+    )  # What --reuse-values does.
     assert re.findall("--fast-failover.*|all-services", template(chart=chart)) == ["--fast-failover"]
 
 
@@ -313,7 +348,6 @@ def test_without_lookup_frr_k8s_needs_confirmation_and_keeps_its_metric_names() 
         ("--set=configInline.peers=x", "lbctl migrate convert"),
         ("--set=fastFailover.enabled=true --kube-version=1.29.4", "Kubernetes 1.30"),
         ("--set=fastFailover.enabled=true,speaker.memberlist.enabled=false", "memberlist.enabled=true"),
-        ("--set=recommended.enabled=true --kube-version=1.29.4", "recommended.enabled needs .* Kubernetes 1.30"),
         ("--set-string=recommended.enabled=false", "boolean"),
         ("--set-string=fastFailover.enabled=false", "boolean"),
         ("--set=fastFailover.scope=all", "LoadBalancer"),

@@ -77,7 +77,7 @@ def test_without_layer_2_both_containers_run_as_the_pods_user_and_can_read_their
         ("speaker: {securityContext: {runAsNonRoot: true}}", "speaker.layer2=false"),
         ("speaker: {layer2: false, securityContext: {runAsUser: 0}}", "contradicts runAsNonRoot"),
         ("speaker: {layer2: false, bgp: false}", "nothing would be announced"),
-        ("{speaker: {layer2: false}, recommended: {enabled: true}}", "traffic steering needs"),
+        ("{speaker: {layer2: false}, trafficSteering: {enabled: true}}", "traffic steering needs"),
         ("speaker: {gratuitousARPInterval: 1m}", "number of seconds"),
         ("speaker: {memberlist: {mlBindAddrOverride: eth0}}", "use an IP address"),
         ("speaker: {extraArgs: [--traffic-steering=true]}", "set trafficSteering.enabled"),

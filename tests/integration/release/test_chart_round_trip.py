@@ -21,7 +21,7 @@ from lab.runtime.processes import GO_ENV
 from tests.integration.release.helm import EVERYTHING, NAMESPACE, template
 from tests.support.ports import free_port
 
-VALUES = ("", EVERYTHING, "{naming: metallb, recommended: {enabled: true}, frrk8s: {enabled: true}}")
+VALUES = ("", EVERYTHING, "{naming: metallb, recommended: {enabled: false}, frrk8s: {enabled: true}}")
 
 
 def differences(sent: Any, stored: Any, path: str, *, typed: bool) -> Iterator[str]:

@@ -42,7 +42,6 @@ def predicted(text: str, code: str) -> list[str]:
         "speaker: {logLevel: verbose}",
         "crds: {enabled: 'true'}",
         "{fastFailover: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
-        "{recommended: {enabled: true}, speaker: {memberlist: {enabled: false}}}",
         "speaker: {securityContext: {runAsNonRoot: true, runAsUser: 999}}",
         "controller: {securityContext: {runAsUser: 0}}",
     ],

@@ -156,7 +156,7 @@ async def test_manifests_switch_to_the_recommended_install_and_back_exactly(shel
     shell.run(block_in(shell.run(f"{PLAN} --image-repository registry.example.org/lb/metallb-py")))
     assert shell.speaker()["image"].startswith("registry.example.org/lb/metallb-py:")
 
-    shell.run(f"kubectl delete daemonset,deployment -n {NAMESPACE} --all && kubectl apply -k manifests/overlays/recommended")
+    shell.run(f"kubectl delete daemonset,deployment -n {NAMESPACE} --all && kubectl apply -k manifests/")
     assert shell.specs() == switched
 
 

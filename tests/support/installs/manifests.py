@@ -13,8 +13,6 @@ import yaml
 from tools.release.product import ROOT
 
 MANIFESTS = ROOT / "manifests"
-RECOMMENDED = ("fast-failover", "fast-failover-all-services", "traffic-steering")
-"""The components that the component `recommended` consists of."""
 Objects = dict[tuple[str, str, str], Any]
 
 

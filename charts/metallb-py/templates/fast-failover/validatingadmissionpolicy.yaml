@@ -1,6 +1,6 @@
 {{- include "metallb-py.init" . }}
 {{- if and .Values.speaker.enabled .Values.fastFailover.enabled }}
-{{- $policy := include "metallb-py.file" (list . "manifests/policy.yaml") | splitList "\n---" | first | fromYaml }}
+{{- $policy := include "metallb-py.file" (list . "manifests/12-fast-failover.yaml") | splitList "\n---" | first | fromYaml }}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -257,7 +257,7 @@ def test_a_values_file_takes_its_namespace_from_the_command_line(lbctl: Lbctl) -
     assert lbctl("migrate plan .")[0] == 1
     status, output = lbctl("migrate plan . -n edge")
     assert status == 0
-    assert " --reuse-values --set recommended.enabled=true --namespace edge\n" in output
+    assert " --reuse-values --namespace edge\n" in output
 
 
 INLINE = {"configInline": {"address-pools": [{"name": "main", "protocol": "layer2", "addresses": ["192.0.2.0/28"]}]}}

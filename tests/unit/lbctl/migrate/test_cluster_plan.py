@@ -90,7 +90,7 @@ def test_kind_loads_the_image_itself():
 
 
 @pytest.mark.parametrize(
-    ("tag", "folder", "note"), [("v1.17.6", "manifests/", "Cilium 1.17"), ("v1.19.1", "/recommended", "Only fast failover")]
+    ("tag", "folder", "note"), [("v1.17.6", "/basic", "Cilium 1.17"), ("v1.19.1", "manifests/", "Only fast failover")]
 )
 def test_cilium_in_place_of_kube_proxy_decides_the_install(tag, folder, note):
     migration = planned(speakers(), node(), {"kind": "PodList"}, pod("cilium-x7k2p", f"quay.io/cilium/cilium:{tag}"))

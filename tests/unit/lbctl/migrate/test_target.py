@@ -16,7 +16,7 @@ from tests.support.installs.switching import block_in
 from tests.support.lbctl.gitops import resource
 
 Object = dict[str, Any]
-RECOMMENDED = "recommended.enabled=true"
+BASIC = "recommended.enabled=false"
 IN_RELEASE = {"meta.helm.sh/release-name": "lb"}
 
 
@@ -40,8 +40,9 @@ def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommende
     text = "\n".join(planned.block().lines()) + "\n"
     delivery, runnable = block_in(text).splitlines()
     assert delivery == "  make deploy IMAGE_ONLY=1 'NODES=n1 n2' &&"
-    assert settings(shlex.split(runnable)) == [RECOMMENDED]
+    assert settings(shlex.split(runnable)) == []
     assert "NET_ADMIN" in text
+    assert "17478" in text
 
 
 @pytest.mark.parametrize(
@@ -50,22 +51,23 @@ def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommende
         ({}, "v1.29.4", "the nodes run 1.29"),
         ({"speaker": {"memberlist": {"enabled": False}}}, "v1.31.4", "needs memberlist"),
         ({"speaker": {"wanConfig": True}}, "v1.31.4", "speaker.wanConfig"),
+        ({"rbac": {"create": False}}, "v1.31.4", "rbac.create"),
         ({"recommended": {"enabled": False}}, "v1.31.4", "set recommended.enabled to false"),
     ],
 )
 def test_the_plan_says_why_it_gives_only_the_basic_install(values: Object, kubelet: str, reason: str) -> None:
     planned = upgrade(values, node("n1", kubelet))
-    assert settings(planned.command) == []
+    assert settings(planned.command) == [BASIC]
     assert any("basic install" in note and reason in note for note in planned.notes)
 
 
 def test_the_basic_install_overrides_a_reused_value() -> None:
     prepared = {"recommended": {"enabled": True}}
-    assert settings(upgrade(prepared, node("n1", "v1.29.4")).command) == ["recommended.enabled=false"]
+    assert settings(upgrade(prepared, node("n1", "v1.29.4")).command) == [BASIC]
 
 
 def test_every_form_has_the_key_of_a_subchart() -> None:
-    assert settings(upgrade({}, subchart="lb").command) == [f"lb.{RECOMMENDED}"]
+    assert settings(upgrade({}, node("n1", "v1.29.4"), subchart="lb").command) == [f"lb.{BASIC}"]
 
 
 def test_the_advice_for_argo_cd_has_the_key_of_a_subchart() -> None:

@@ -24,7 +24,7 @@ def settings_for(release):
 
 
 def test_a_new_installation_starts_from_the_example():
-    assert settings_for(Release()) == {"recommended.enabled": True, "rbac.asking": True}
+    assert settings_for(Release()) == {"rbac.asking": True}
 
 
 def test_the_chart_knows_every_value_of_the_example_and_has_it_off():
@@ -56,9 +56,9 @@ def test_a_string_of_the_release_stays_a_string_for_helm(text):
 def test_the_file_of_one_cluster_does_not_change_the_release_of_another():
     first = values.read(values.DEFAULT_FILE, Release(), "test")
     values.write(first.file, first.text)
-    production = Release(exists=True, values={"rbac": {"asking": True}})
+    production = Release(exists=True, values={"naming": "auto"})
     again = values.read(values.DEFAULT_FILE, production, "production")
-    with pytest.raises(DeployError, match=r"would change recommended\.enabled in this one"):
+    with pytest.raises(DeployError, match=r"would change rbac\.asking in this one"):
         values.require_same_cluster(again, production, "production")
     values.require_same_cluster(again, production, "test")
     values.require_same_cluster(again, Release(), "recreated", may_install=True)

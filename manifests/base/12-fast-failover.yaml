@@ -1,3 +1,5 @@
+# Fast failover: speakers set Ready=False on a dead node's Pods, which removes them from their Services. Needs Kubernetes 1.30.
+#
 # RBAC for pods/status also allows changing labels and Pod IPs. This policy leaves the speaker one write: Ready from True to False.
 # Fields are compared by key, which covers those that later Kubernetes versions add.
 apiVersion: admissionregistration.k8s.io/v1
@@ -37,3 +39,32 @@ metadata: {name: metallb-fast-failover, labels: {app: metallb}}
 spec:
   policyName: metallb-fast-failover
   validationActions: [Deny]
+---
+# Lets speakers read Pods by name and patch their status. The policy above narrows the patch to one change.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: "metallb-system:fast-failover", labels: {app: metallb}}
+rules:
+- {apiGroups: [""], resources: [pods/status], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "metallb-system:fast-failover", labels: {app: metallb}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "metallb-system:fast-failover"}
+subjects:
+- {kind: ServiceAccount, name: speaker, namespace: metallb-system}
+---
+# Lets speakers find the applications behind ingress controllers, to mark their Pods before the others.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: "metallb-system:fast-failover-all-services", labels: {app: metallb}}
+rules:
+- {apiGroups: [networking.k8s.io], resources: [ingresses], verbs: [list]}
+- {apiGroups: [gateway.networking.k8s.io], resources: [httproutes], verbs: [list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: "metallb-system:fast-failover-all-services", labels: {app: metallb}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "metallb-system:fast-failover-all-services"}
+subjects:
+- {kind: ServiceAccount, name: speaker, namespace: metallb-system}

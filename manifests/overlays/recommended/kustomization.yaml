@@ -1,5 +1,0 @@
-# The recommended install.
-apiVersion: kustomize.config.k8s.io/v1beta1
-kind: Kustomization
-resources: [../../crds, ../../base]
-components: [../../components/recommended]
