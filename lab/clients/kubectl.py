@@ -230,11 +230,12 @@ def custom_resource(kind: str, name: str, version: str = "v1beta1", /, **spec: o
 
 def basic_documents(paths: Iterable[Path] = MANIFESTS) -> Iterator[dict[str, Any]]:
     """Yield our manifests as manifests/overlays/basic changes them, without the time that kustomize takes."""
+    feature_flags = ("--traffic-steering", "--fast-failover")
     for document in documents(paths):
         if document["kind"] == "DaemonSet":
             speaker = document["spec"]["template"]["spec"]["containers"][0]
             speaker["args"] = [
-                flag for flag in speaker["args"] if not flag.startswith(("--traffic-steering", "--fast-failover"))
+                flag for flag in speaker["args"] if not flag.startswith(feature_flags)
             ]
             speaker["securityContext"]["capabilities"]["add"].remove("NET_ADMIN")
         if "fast-failover" not in document["metadata"]["name"]:

@@ -89,7 +89,7 @@ def test_the_switches_render_the_components(tmp_path: Path) -> None:
         ("--api-versions=security.openshift.io/v1", BASIC),
     ],
 )
-def test_a_feature_that_is_declined_or_cannot_work_gets_no_permission(
+def test_a_declined_or_impossible_feature_gets_no_permission(
     tmp_path: Path, flags: str, components: list[str]
 ) -> None:
     chart = template("prometheus: {scrapeAnnotations: true}", *flags.split())
@@ -311,7 +311,7 @@ def test_the_values_of_a_release_without_a_marking_scope_do_not_widen_it(tmp_pat
     chart = shutil.copytree(CHART, tmp_path / "chart")
     (chart / "values.yaml").write_text(
         "{recommended: {enabled: false}, fastFailover: {enabled: true}}"
-    )  # What --reuse-values does.
+    )  # As --reuse-values.
     assert re.findall("--fast-failover.*|all-services", template(chart=chart)) == ["--fast-failover"]
 
 
