@@ -12,7 +12,8 @@ from pathlib import Path
 from lab.cluster import images
 from lab.cluster.handle import NAMESPACE, Cluster
 from tests.support.installs.clone import Clone
-from tools.deploy.image import BUILD_NAME
+from tools.deploy.image import BUILD_NAME, STAMP_SUFFIX
+from tools.deploy.shell import WORK
 from tools.release import oci
 from tools.release.files import File, tar
 
@@ -32,6 +33,8 @@ def add_ssh(clone: Clone, cluster: Cluster) -> None:
 
 def next_build(clone: Clone, archive: bytes, files: dict[str, File]) -> None:
     """Make the next build this image, with more files."""
+    for stamp in (clone.folder / WORK).glob(f"*{STAMP_SUFFIX}"):  # As if the sources had changed.
+        stamp.unlink()
     with tarfile.open(fileobj=io.BytesIO(archive)) as content:
         (manifest,) = json.load(content.extractfile("manifest.json"))
         layers = [content.extractfile(name).read() for name in manifest["Layers"]]

@@ -15,7 +15,9 @@ from pathlib import Path
 from typing import IO, Final
 
 from tools.deploy import engine, shell
-from tools.release.product import product
+from tools.release import contents
+from tools.release.files import File, tar
+from tools.release.product import ROOT, product
 
 LOCAL_REPOSITORY: Final = "localhost/metallb-py"
 """The image's name where no registry has it."""
@@ -26,6 +28,9 @@ BUILDERS: Final = (OWN_BUILDER, *engine.ENGINES)
 CONTENT_TAG: Final = re.compile(r"v[\w.]+-[0-9a-f]{12}")
 """The form of content_tag(). An image with another tag is the user's own."""
 FILES_WITH_THE_NAME: Final = frozenset({"index.json", "manifest.json"})
+RECIPES: Final = ("Containerfile", "pyproject.toml", "tools/release/*.py", "tools/requirements/*.txt")
+STAMP_SUFFIX: Final = ".sources"
+"""Beside each archive, such a file has the digest of what it was built from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +64,30 @@ def _runs_debians_python() -> bool:
 
 
 def build(builder: str, architectures: Sequence[str]) -> Image:
-    """Build the working tree, with its uncommitted changes."""
+    """Build the working tree, with its uncommitted changes, unless the last build had the same sources."""
+    sources = _sources_digest(builder)
     archives = {}
     for architecture in architectures:
         archive = shell.WORK / f"metallb-py-{product().version}-{architecture}.tar"
+        archives[architecture] = archive
+        stamp = archive.with_suffix(STAMP_SUFFIX)
+        if archive.exists() and stamp.exists() and stamp.read_text(encoding="utf-8") == sources:
+            shell.note(f"The sources are unchanged, so {archive} is used again.")
+            continue
+        stamp.unlink(missing_ok=True)  # An interrupted build may leave half an archive.
         archive.unlink(missing_ok=True)  # Podman does not overwrite one.
         if builder == OWN_BUILDER:
             _build_with_apt(architecture)
         else:
             _build_with_engine(builder, architecture, archive)
-        archives[architecture] = archive
+        stamp.write_text(sources, encoding="utf-8")
     return Image(content_tag(list(archives.values())), archives)
+
+
+def _sources_digest(builder: str) -> str:
+    """Return a digest of all that the image is built from, except for the distribution's packages."""
+    recipes = {str(path.relative_to(ROOT)): File(path.read_bytes()) for pattern in RECIPES for path in ROOT.glob(pattern)}
+    return hashlib.sha256(builder.encode() + tar(contents.program() | recipes, timestamp=0)).hexdigest()
 
 
 def _build_with_apt(architecture: str) -> None:
