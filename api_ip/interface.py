@@ -11,11 +11,10 @@ import msgspec
 
 from config.model import IPAddress
 from metallb_py.kernel.netlink import addresses, client
-from metallb_py.kernel.netlink.addresses import RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, AddressChange, read_change
+from metallb_py.kernel.netlink.addresses import IFA_CACHEINFO, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, AddressChange, read_change
 from metallb_py.kernel.netlink.client import FAMILIES, NLM_F_CREATE, NLM_F_REPLACE, attribute
 
 # linux/if_addr.h, linux/if_link.h, linux/if.h and linux/if_arp.h.
-_IFA_CACHEINFO: Final = 6
 _IFA_FLAGS: Final = 8
 _IFA_F_NODAD: Final = 0x2
 _IFA_F_NOPREFIXROUTE: Final = 0x200
@@ -112,7 +111,7 @@ class Interface:
             flags |= _IFA_F_NODAD
         message = (
             self._message()
-            + attribute(_IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
+            + attribute(IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
             + attribute(_IFA_FLAGS, struct.pack("=I", flags))
             + attribute(addresses.IFA_RT_PRIORITY, addresses.API_IP_METRIC)
         )

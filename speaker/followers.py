@@ -1,6 +1,6 @@
 """The hook interface of the reconcile loop, for components that act on its decisions but make none.
 
-Node health, stand-ins, the return path and traffic steering subclass Follower in subsystems/, and reconcile.py calls them.
+Node health, the return path and traffic steering subclass Follower in subsystems/, and reconcile.py calls them.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable
 from dataclasses import dataclass
+from ipaddress import IPv6Address
 from typing import Final, Protocol
 
 from config.model import IPAddress
@@ -13,7 +14,7 @@ from metallb_py.kernel.netfilter import conntrack
 from metallb_py.kernel.netfilter.flows import Flow, FlowGroup, Translation
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
 from metallb_py.kernel.netfilter.table import Table
-from metallb_py.kernel.netlink import gateways, routing, survey
+from metallb_py.kernel.netlink import addresses, gateways, routing, survey
 from metallb_py.kernel.netlink.model import Route, Rule, Survey
 from metallb_py.kernel.netlink.routing import ReturnRoute
 
@@ -108,6 +109,8 @@ class HostKernel:
     """Yields the unicast routes of the main table."""
     interfaces: Callable[[], list[tuple[int, str]]]
     """Returns the index and name of every interface."""
+    add_deprecated_address: Callable[[int, IPv6Address, int], None]
+    """Gives the interface with this index an address for so many seconds."""
     read_sysctl: sysctl.ReadSysctl
     survey: Callable[[], Awaitable[Survey | None]]
     """Returns the routes and links for /status, if they can be read."""
@@ -120,6 +123,7 @@ LINUX: Final = HostKernel(
     routes_through=gateways.routes_through,
     main_routes=gateways.main_routes,
     interfaces=socket.if_nameindex,
+    add_deprecated_address=addresses.add_deprecated,
     read_sysctl=sysctl.read,
     survey=survey.read,
 )

@@ -62,18 +62,10 @@ class Elections:
             tables += [self._index.with_endpoints, self._index.with_winner, self._index.won]
         return [next(iter(table.values())) for table in tables if table]
 
-    def with_winner(self, service: ServiceKey | None = None) -> Decision | None:
-        """Return an election that has a winner: that of the Service if possible."""
-        own = [self._by_service[service]] if service in self._by_service else []
-        for election in (*own, *self.examples()):
-            if election.winner is not None:
-                return election
-        return None
-
     def winner(self) -> NodeName | None:
         """Return the winner of any of the elections."""
-        election = self.with_winner()
-        return None if election is None else election.winner
+        winners = (election.winner for election in self.examples())
+        return next(filter(None, winners), None)
 
     def won(self) -> Collection[ServiceKey]:
         """Return the Services for which this node has won the IP."""

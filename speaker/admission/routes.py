@@ -19,8 +19,7 @@ from speaker.bgp.advertising import sharing, successors
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide import memo
 from speaker.decide.admission import Facts, admit_route
-from speaker.decide.health import NodeHealth, Steers
-from speaker.decide.peer_table import SpeakerPhase, phase
+from speaker.decide.health import Steers
 from speaker.decide.promises import HANDOVER_WAIT_S, READY_WAIT_S
 from speaker.decide.reason import Reason
 from speaker.decide.world import Service, World
@@ -141,8 +140,6 @@ class RouteAdmission:
         successor = None
         if service.health_port and world.me in service.ready_nodes:  # No node waits for kube-proxy otherwise.
             successor = successors.awaited(service, before, wanted, world, self._advertisers.answer(service.key))
-        if successor is not None and phase(world.cluster.health.get(successor, NodeHealth())) is SpeakerPhase.AWAY:
-            deadline = now + HANDOVER_WAIT_S  # Its time begins when it has a speaker again.
         lacks_endpoints = wanted.reason in {Reason.NO_READY_ENDPOINT, Reason.NO_LOCAL_ENDPOINT}
         facts = Facts(
             answering=True,

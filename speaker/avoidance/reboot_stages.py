@@ -109,11 +109,10 @@ def _stage_after_speaker_has_gone(node: NodeName, world: World, peers: PeerTable
     """Return the stage of a node that was up. Its speaker may also have gone for a rollout or a crash, which is no reboot."""
     if _says_it_shuts_down(node, world, peers):
         return Stage.SHUTTING_DOWN
-    is_rollout = health_of(node, world).restart.stopping is Stopping.REPLACED
     # The speaker has said goodbye, but its Pod is still ready. A running kubelet would have reported the container's end.
     peer = peers[node]
     kubelet_seems_stopped = peer.speaker is SpeakerState.LEFT and peer.pod is PodSign.STILL_READY
-    return Stage.SPEAKER_STOPPED if kubelet_seems_stopped and not is_rollout else None
+    return Stage.SPEAKER_STOPPED if kubelet_seems_stopped else None
 
 
 def with_signs_of_reboot(world: World) -> set[NodeName]:

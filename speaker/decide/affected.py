@@ -53,6 +53,7 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
     touched.update(name for name, _ in _sessions(before) ^ _sessions(after))
     touched.update(before.may_advertise ^ after.may_advertise)
     touched.update(before.crashed ^ after.crashed)
+    touched.update(before.restarting ^ after.restarting)
     outside_before = penalties.partial_subnets(before)
     outside_after = penalties.partial_subnets(after)
     if outside_before != outside_after:

@@ -22,6 +22,7 @@ class Reason(StrEnum):
     # The result of a layer 2 election.
     WON_ELECTION = "WON_ELECTION", "this node won the election"
     LOST_ELECTION = "LOST_ELECTION", "another node won the election"
+    KEPT_IN_RESTART = "KEPT_IN_RESTART", "the IP stays on a node whose speaker restarts"
 
     # The Service, its IPs or the configuration prevent an announcement.
     SERVICE_DELETED = "SERVICE_DELETED", "the Service was deleted or is no longer handled by metallb-py"

@@ -1,7 +1,7 @@
 """Tells a speaker that takes itself for the first after a boot that it has only replaced another. Pure.
 
-The boot marker is lost with the Pod, and not every rollout has a stand-in. But the other speakers have seen the previous one
-leave. If that was after the boot, the node has not booted since. Both times are durations, so no clocks are compared.
+The boot marker is lost with the Pod. But the other speakers have seen the previous one leave. If that was after the boot, the
+node has not booted since. Both times are durations, so no clocks are compared.
 """
 
 from __future__ import annotations

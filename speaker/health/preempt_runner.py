@@ -13,7 +13,7 @@ from memberlist import effects
 from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log import get_logger
-from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, Stopping, has_stayed
+from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, has_stayed
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.health import messages, report
 from speaker.health.boot import STARTING
@@ -93,7 +93,6 @@ class PreemptRunner:
     def update(self) -> None:
         """Update the preempt delay from the members, the link and the time."""
         now = self._now()
-        self._resume_predecessor(now)
         self._predecessors.expire(now)
         self._dropouts.update(
             now,
@@ -132,12 +131,6 @@ class PreemptRunner:
         has_met_nobody = bool(speakers.unreached) and len(self._membership.peers.names) == 1
         expects_others = has_met_nobody and now < self._expects_others_until
         return not speakers.join_wait and not waits_for_proxy and not expects_others
-
-    def _resume_predecessor(self, now: float) -> None:
-        """Continue the previous speaker's preempt delay, once a peer has relayed that speaker's last health report."""
-        last_report = self._exchange.predecessor
-        if last_report is not None and last_report.stopping is not Stopping.MAY_SHUT_DOWN:
-            self._resume(last_report.preempt_delay, now)
 
     def _resume(self, last: PreemptDelay | None, now: float) -> None:
         if self._knows_predecessor:

@@ -1,7 +1,6 @@
 """Keeps the last report of each speaker with BGP sessions that has left, for its successor. Pure.
 
-A stand-in passes that report on, but a strict network has no stand-ins. So every speaker that saw the leave sends it too.
-lost_sessions.py then stops the rollout if the new speaker lacks a session.
+Every speaker that saw the leave sends it. lost_sessions.py then stops the rollout if the new speaker lacks a session.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from speaker.health.messages import PredecessorReport
 
 
 class SessionRelay:
-    """The last reports of the speakers that have left lately. Each is kept for as long as a stand-in would last."""
+    """The last reports of the speakers that have left lately. Each is kept for REPLACEMENT_S."""
 
     def __init__(self) -> None:
         self._left: dict[NodeName, tuple[float, bytes]] = {}

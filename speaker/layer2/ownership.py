@@ -72,7 +72,6 @@ class Ownership:
     `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
 
     `repeat_s` is the interval of periodic announcements; 0 disables them. `memberlist` is None if it is disabled.
-    `on_announced` is called after the first announcement of each IP.
     """
 
     def __init__(
@@ -89,7 +88,6 @@ class Ownership:
         moves: MoveListener | None = None,
         is_delayed: Callable[[IPAddress], bool] = lambda _: False,
         memberlist: Membership | None = None,
-        on_announced: Callable[[IPAddress], None] = lambda _: None,
     ) -> None:
         self._plan = plan
         self._gossip = gossip
@@ -104,7 +102,6 @@ class Ownership:
             open_socket,
             on_claim=self.on_claim,
             on_change=dirty.set,
-            on_announced=on_announced,
             before_announcing=self._before_announcing,
             is_held=is_delayed,
             repeat_s=repeat_s,
@@ -132,6 +129,10 @@ class Ownership:
     def announced_on(self, interface: InterfaceName) -> Iterable[IPAddress]:
         """Return the IPs whose traffic should come to an interface now."""
         return (address for address in self._engine.active_on(interface) if address not in self.handover)
+
+    def answered_on(self, interface: InterfaceName) -> list[IPAddress]:
+        """Return the IPs for which an interface replies, including those that their successor has yet to announce."""
+        return list(self._engine.active_on(interface))
 
     def shared_segments(self) -> list[tuple[Link, Link]]:
         """Return the pairs of interfaces that are known to be in one segment."""
@@ -217,16 +218,14 @@ class Ownership:
                 self._memberlist.send_info(node)
 
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
-        """Wait until other nodes have announced these IPs or a timeout expires, and keep replying for them meanwhile.
+        """Wait until other nodes have announced these IPs. The caller limits the time.
 
-        Replies for other IPs continue until close().
+        Replies for all that nobody has announced continue until close().
         """
         self._handed_over.clear()
         owned = self._engine.owned()
         to = {address: successor for address, successor in successors.items() if address in owned}
-        running = self.handover.successors  # They start again, because a speaker that stops cannot be patient.
-        self.handover.handle(Cancel(frozenset(running)), self._loop.time())
-        self._start_handover(Begin({**to, **running}))
+        self._start_handover(Begin({**to, **self.handover.successors}, patient=to.keys()))
         if self.handover:
             await self._handed_over.wait()
 
@@ -253,11 +252,6 @@ class Ownership:
     def _before_announcing(self, addresses: Collection[IPAddress]) -> None:
         if self._moves is not None:
             self._moves.announcing(addresses)
-
-    def announced_as_stand_in(self, address: IPAddress) -> None:
-        """Stop replying for a moving IP, because this host has announced it on behalf of a node whose speaker restarts."""
-        if address in self.handover:
-            self._release(self.handover.handle(AnnouncementReceived(address), self._loop.time()))
 
     def on_claim(self, claimed: Claimed) -> None:
         """Process another host's ARP or NDP claim to one of this node's IPs: it completes a planned move, or is a conflict."""

@@ -1,1 +1,1 @@
-"""Why a speaker stops (departure.py), and how its node keeps its IPs until the next one runs (stand_ins.py)."""
+"""Why a speaker stops (departure.py), and how the kernel answers for the IPs that stay on its node (kernel_answers.py)."""

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from metallb_py.kube.client import KubeClient
-from metallb_py.kube.errors import KubeError, NotFound
+from metallb_py.kube.errors import Forbidden, KubeError, NotFound, Unauthorized
 from metallb_py.kube.resources import PODS
 from speaker.health.kube_proxy import Result
 from speaker.health.proxy_client import ProxyClient
@@ -34,7 +34,7 @@ class Departure(StrEnum):
     """Why a speaker stops, which decides what it leaves behind.
 
     cause         layer 2 IPs                        routes      forwarding rules
-    POD_DELETED   stay, if a peer stands in          retained    stay, except in an uninstall
+    POD_DELETED   move, if another node is as good   retained    stay, except in an uninstall
     POD_STAYS     move, if another node is as good   withdrawn   stay
     NODE_LEAVES   move                               withdrawn   removed
     NO_POD        move                               retained    stay with the routes
@@ -88,6 +88,16 @@ async def proxy_stops_too(proxy: ProxyClient) -> bool:
                 if has_answered and asked_at >= all_told_at:
                     return False
                 await asyncio.sleep(POLL_S)
+    return False
+
+
+async def has_lost_permissions(client: KubeClient, namespace: str, pod_name: str) -> bool:
+    """Return whether the API server refuses this speaker. On the only node, nothing else tells an uninstall from a rollout."""
+    try:
+        async with asyncio.timeout(POD_READ_TIMEOUT_S):
+            await client.get(PODS, pod_name, namespace)
+    except (KubeError, TimeoutError) as error:
+        return isinstance(error, Forbidden | Unauthorized)
     return False
 
 

@@ -144,39 +144,13 @@ def test_an_ipv6_address_with_the_local_policy_leaves_a_node_that_stops_forwardi
 
 
 @long
-def test_a_peer_answers_for_a_deleted_speaker_until_the_time_is_over_or_the_host_dies(cluster: Cluster) -> None:
-    cluster.apply(DUAL_STACK_POOL)
-    ips = create_service(cluster, "held", "dual-stack", ipFamilyPolicy="RequireDualStack")
+def test_a_deleted_speaker_hands_its_ips_over(cluster: Cluster) -> None:
+    ip = cluster.external_ip("web")
     cluster.kubectl("label", "nodes", "--all", "speaker=yes")
     with speakers_patched(cluster, {"nodeSelector": {"speaker": "yes"}}):
-        for cause in ("the speaker did not return", "the host does not respond"):
-            owner = owner_of(cluster, ips[0])
-            cluster.kubectl("label", "node", owner, "speaker-")
-            wait_for(
-                lambda: len(cluster.get("pods", "-n", NAMESPACE, "-l", "component=speaker")["items"]) == 2,
-                "deletion",
-                retry=CommandError,
-            )
-            assert [resolve(cluster, ip) for ip in ips] == [owner, owner]
-            if "host" in cause:
-                cluster.inject(faults.Kill(owner))
-            wait_moved(cluster, ips[0], owner)
-            wait_for(lambda cause=cause: cause in logs(cluster), f"{cause} in the log", retry=CommandError)
-            cluster.kubectl("label", "node", owner, "speaker=yes")
-    cluster.kubectl("label", "nodes", "--all", "speaker-")
-
-
-@long
-def test_without_the_stand_in_a_deleted_speaker_hands_its_ips_over(cluster: Cluster) -> None:
-    ip = cluster.external_ip("web")
-    arguments = cluster.get("ds/speaker", "-n", NAMESPACE)["spec"]["template"]["spec"]["containers"][0]["args"]
-    container = {"name": "speaker", "args": [*arguments, "--disable-stand-in"]}
-    cluster.kubectl("label", "nodes", "--all", "speaker=yes")
-    with speakers_patched(cluster, {"nodeSelector": {"speaker": "yes"}, "containers": [container]}):
         owner = owner_of(cluster, ip)
         cluster.kubectl("label", "node", owner, "speaker-")
         wait_moved(cluster, ip, owner)
-        assert "restart_hold_started" not in logs(cluster)  # Nor for the speakers of the rollout, which still asked.
     cluster.kubectl("label", "nodes", "--all", "speaker-")
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -125,25 +124,21 @@ def test_without_the_capability_detection_stays_patient_and_doctor_says_why(clus
 
 @long
 @recommended
-def test_a_rollout_makes_no_rules_while_nothing_drains_and_keeps_those_of_a_move(cluster: Cluster) -> None:
-    def rollout(observe) -> None:
+def test_a_rollout_breaks_no_connection_even_while_a_node_drains(cluster: Cluster) -> None:
+    def rollout() -> None:
         events.roll_out_speakers(cluster)
-        wait_for(lambda: observe() and cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
-
-    def no_rules() -> bool:
-        for node in cluster.nodes:
-            found = rules(cluster, node)
-            assert not found, f"{node} has rules:\n{found}"
-        return True
+        wait_for(lambda: cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
 
     ip = cluster.external_ip("web")
     first = owner(cluster, ip)
     wait_until_idle(cluster)
-    rollout(no_rules)
+    with unbroken_connections(cluster, ip):
+        rollout()
+    wait_until_idle(cluster)
     with unbroken_connections(cluster, ip):
         cluster.lbctl("maintenance", "start", first)
         interim = owner(cluster, ip, other_than=first)
-        rollout(lambda: True)
+        rollout()
         wait_for(lambda: "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout, "the count")
         cluster.lbctl("maintenance", "stop", first)
         owner(cluster, ip, other_than=interim)
@@ -318,26 +313,3 @@ def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(cluster
         assert f"avoids the endpoints on {first}" in cluster.lbctl("explain", "svc/web").stdout
         with events.stall_speaker(cluster, second):
             wait_for(lambda: not lease_s(cluster, second, "inet"), "the lease to expire", retry=CommandError)
-
-
-@long
-@recommended
-def test_maintenance_waits_for_the_restarting_speaker_of_the_next_owner(cluster):
-    ip = cluster.external_ip("web")
-    leaving = owner(cluster, ip)
-    cluster.lbctl("maintenance", "start", leaving)
-    successor = owner(cluster, ip, other_than=leaving)
-    scheduler = cluster.service(cluster.control_planes[0], "kube-scheduler")
-    for verb, old, new in (("stop", successor, leaving), ("start", leaving, successor)):
-        with unbroken_connections(cluster, ip), ThreadPoolExecutor() as pool:
-            scheduler.pause()
-            chosen = ("--selector=component=speaker", f"--field-selector=spec.nodeName={new}")
-            cluster.kubectl("delete", "pod", "-n", NAMESPACE, *chosen)
-            command = pool.submit(cluster.lbctl, "maintenance", verb, leaving)
-            with pytest.raises(TimeoutError):
-                command.result(timeout=4)
-            scheduler.resume()
-            assert command.result().returncode == 0
-            assert owner(cluster, ip, other_than=old) == new
-        cluster.wait_installed()
-    cluster.lbctl("maintenance", "stop", leaving)

@@ -117,7 +117,7 @@ class KernelSite:
                 listener.bind((str(ip), PORT))
                 self.listeners[listener] = node.name
             listener.listen()
-        modelled = netfilter.host_kernel(self.controls.world, node)
+        modelled = netfilter.host_kernel(self.controls.world, self.controls.cluster.switch, node)
         node.quirks.kernel = dataclasses.replace(modelled, open_table=partial(_NodeTable, self._stack), conntrack=conntrack)
         node.quirks.health_check = lambda _: SERVING
 

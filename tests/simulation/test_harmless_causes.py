@@ -203,7 +203,6 @@ FURTHER_CAUSES = {
     "starved-speaker": Cause(events(story.StarveSpeaker(node="n1", seconds=15, stall_s=0.5)), (N1_IP, CLUSTER_IP, BFD_IP)),
     "short-hang": Cause(events(story.StallSpeaker(node="n1", seconds=6)), (N1_IP, CLUSTER_IP, BFD_IP)),
     "crashed-speaker": Cause(events(story.KillSpeaker(node="n1", seconds=4)), (N1_IP, CLUSTER_IP, ROUTED_IP)),
-    "replaced-speaker": Cause(events(story.ReplaceSpeaker(node="n1", seconds=2), story.Idle(seconds=5))),
     "stalled-kube-proxy": Cause(events(story.StallKubeProxy(node="n1", seconds=20))),
     "api-outage": Cause(events(story.StopApi(seconds=20))),
 }

@@ -8,6 +8,7 @@ import pytest
 from lab.clients.kubectl import custom_resource
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
+from speaker.decide.promises import ANSWER_S
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.plan import FIRST, SECOND
@@ -87,7 +88,15 @@ class History:
         self._chance = controls.chance
         self._nodes = controls.nodes
         self._restarting = asyncio.Lock()
-        """Held while a speaker is away: a stand-in that crashes takes its hold with it."""
+        """Held while a speaker is away."""
+        self._replacements = []
+        """Each replaced speaker's node, with the times between which its IPs may be elsewhere."""
+
+    def needless_moves(self):
+        def is_in_replacement(move):
+            return any(node is move.home and began <= move.at <= ended for node, began, ended in self._replacements)
+
+        return [move for move in self._owners.moves if not is_in_replacement(move)]
 
     async def watch_routes(self):
         self._controls.cluster.configure(custom_resource("BGPAdvertisement", "all"))
@@ -127,10 +136,12 @@ class History:
             for node in self._chance.sample(self._nodes, len(self._nodes)):
                 await asyncio.sleep(self._chance.uniform(0, 3))
                 async with self._restarting:
+                    began = controls.world.now
                     await controls.delete_speaker(node)
                     await asyncio.sleep(self._chance.uniform(1, 15))
                     await controls.start_speaker(node)
                     await self._wait_for_plan(node)
+                    self._replacements.append((node, began, controls.world.now + ANSWER_S))
 
     async def _wait_for_plan(self, node):
         for _ in range(600):
@@ -182,12 +193,12 @@ class History:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_harmless_faults_beside_a_rollout_move_no_ip_and_withdraw_no_route(seed):
+def test_harmless_faults_beside_a_rollout_move_no_other_ip_and_withdraw_no_route(seed):
     async def script(controls, owners):
         history = History(controls, owners)
         await history.watch_routes()
         await history.play()
-        assert owners.moves == []
+        assert history.needless_moves() == []
         assert history.withdrawing == set()
 
     simulate(script, 2 + seed % 9, seed)
@@ -201,7 +212,7 @@ def test_real_faults_among_harmless_ones_move_only_the_faulty_nodes_ips(seed):
         await power_cut(controls, controls.node("n1"), 5)
         await asyncio.sleep(3)
         await history.play(faulty=controls.node("n1"))
-        assert owners.homes_left() == {"n1"}
+        assert {move.home.name for move in history.needless_moves()} == {"n1"}
         assert history.withdrawing <= {"n1"}
 
     simulate(script, 2 + seed % 9, 1000 + seed)

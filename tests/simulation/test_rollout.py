@@ -88,8 +88,7 @@ def test_router_that_refuses_new_sessions_stops_the_rollout_and_layer2_goes_on()
     run(LAYOUT, script)
 
 
-@pytest.mark.parametrize("flags", [(), ("--disable-stand-in",)], ids=["stand-in", "no stand-in"])
-def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted(flags):
+def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted():
     async def script(controls):
         control_plane = controls.cluster.control_plane
         await controls.wait_for_pods()
@@ -110,7 +109,7 @@ def test_further_rollouts_stop_at_the_same_node_until_its_pod_is_deleted(flags):
         await controls.wait_for_pods()
         assert all(node.speaker.pod.revision != FIRST_REVISION for node in controls.nodes)
 
-    run(LAYOUT, script, flags=flags)
+    run(LAYOUT, script)
 
 
 def test_peer_that_is_added_during_a_replacement_and_never_works_does_not_stop_it():

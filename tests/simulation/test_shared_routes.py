@@ -63,22 +63,22 @@ async def restart(controls, stop, absent_s):
 
 
 @pytest.mark.parametrize(
-    ("stop", "absent_s", "flags"),
+    ("stop", "absent_s"),
     [
-        pytest.param(Controls.delete_speaker, 15, (), id="replaced"),
-        pytest.param(Controls.delete_speaker, 2, ("--disable-stand-in",), id="replaced without a stand-in"),
-        pytest.param(Controls.kill_speaker, 0, (), id="crashed"),
-        pytest.param(Controls.kill_speaker, 15, (), id="crashed and declared dead"),
+        pytest.param(Controls.delete_speaker, 15, id="replaced"),
+        pytest.param(Controls.delete_speaker, 2, id="replaced quickly"),
+        pytest.param(Controls.kill_speaker, 0, id="crashed"),
+        pytest.param(Controls.kill_speaker, 15, id="crashed and declared dead"),
     ],
 )
-def test_restart_of_a_speaker_without_a_session_changes_no_route(stop, absent_s, flags):
+def test_restart_of_a_speaker_without_a_session_changes_no_route(stop, absent_s):
     async def script(controls):
         controls.cluster.pools["bgp-graceful"].router.refuses.append(controls.node("n1"))
         await controls.wait_for_pods()
         await controls.wait_for(lambda: next_hops(controls) == ("n2",))
         assert await next_hops_during(controls, restart(controls, stop, absent_s)) == {("n2",)}
 
-    run(layout(2, "bgp-graceful"), script, flags=flags)
+    run(layout(2, "bgp-graceful"), script)
 
 
 def test_routes_count_as_retained_again_once_the_session_has_come_up():

@@ -107,20 +107,17 @@ class Cluster:
         await asyncio.sleep(0.5)
 
     async def replace_speaker(self) -> None:
-        """Replace one stub's speaker Pod, as in a rollout. Its neighbor stands in, and answers ARP for it meanwhile."""
+        """Replace one stub's speaker Pod, as in a rollout."""
         number = self._random_stub_node()
-        neighbor = number - 1
         path = f"{SPEAKER_PODS}/speaker-{name_of(number)}"
         # The old Pod terminates: its speaker leaves memberlist, but its host still answers.
         await self._lab.call("DELETE", path)
-        await self._tell_speakers(lambda crowd: crowd.say_alive(neighbor, stands_in_for=number))
         await self._tell_speakers(lambda crowd: crowd.say_gone(number, by=number))
         await self._tell_speakers(lambda crowd: crowd.say_found(number, HostState.ALIVE))
         await self._lab.call("DELETE", path, {"gracePeriodSeconds": 0})
-        # The new Pod starts and joins, and the neighbor stops standing in.
+        # The new Pod starts and joins.
         await self._lab.create(SPEAKER_PODS, documents.speaker_pod(name_of(number)), documents.running(str(address_of(number))))
         await self._tell_speakers(lambda crowd: crowd.say_alive(number))
-        await self._tell_speakers(lambda crowd: crowd.say_alive(neighbor))
 
     async def power_off(self) -> None:
         """Cut the last node's power, and wait until every product has noticed."""

@@ -86,8 +86,6 @@ def summary(name: str, facts: Facts) -> str:
         states.add("recovering" if fault.is_over else fault.reason)
     states.update(_impairments(name, facts))
     words = sorted(states)
-    if node.restart.stand_in is not None:
-        words.append(f"restarting, {node.restart.stand_in} stands in")
     if words:
         return ", ".join(words)
     may_be_impaired = name in facts.speakers and facts.speakers[name].impairments is None
@@ -160,8 +158,6 @@ def service_notes(key: str, facts: Facts) -> Mapping[str, str]:
             notes[name] = f"ranked last: {decision.own_faults}"
         elif node.faults:
             notes[name] = "; ".join(map(str, node.faults))
-        elif node.restart.stand_in is not None:
-            notes[name] = f"its speaker is restarting; {node.restart.stand_in} answers ARP and NDP for it"
         elif delay := preempt_delay(name, facts):
             notes[name] = f"in its {node.preempt_delay}"
             if delay.seconds_left is not None:

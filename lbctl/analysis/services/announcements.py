@@ -17,12 +17,12 @@ from controller.decide.evidence import Claim, Evidence, Speakers, evaluate
 from controller.node_networks import node_view, state_view
 from controller.observe import ANNOUNCED
 from controller.speaker_state import speakers_of
-from lbctl.analysis.nodes import node_health
 from lbctl.facts.model import Facts
 from metallb_py.kube import objects
 from metallb_py.status.bgp import BgpStatus, PeerStatus
 from metallb_py.status.layer2 import SpeakerPlan
 from metallb_py.status.speaker import SpeakerStatus
+from speaker.decide.reason import Reason
 
 LIVE_STATES = frozenset({"alive", "suspect"})
 """The memberlist states that are no fault. A suspicion is refuted or becomes a death within seconds."""
@@ -66,7 +66,7 @@ def announcers(key: str, facts: Facts) -> Announcers:
         source = f"the speaker on {min(queried)}" if queried else ""
     layer2 = self_reported | unqueried
     if not layer2:
-        layer2 = winners & _restarting(facts)
+        layer2 = {report.winner for report in reports.values() if report.winner and report.reason == Reason.KEPT_IN_RESTART}
     return Announcers(
         layer2=tuple(sorted(layer2)),
         routers=by_peer([*advertised(key, facts.speakers.values()), *evidence.confirmed]),
@@ -92,12 +92,6 @@ def _is_complete(key: str, evidence: Evidence, facts: Facts) -> bool:
     uses_bgp = any(_has_bgp(report) for report in bgp.values())
     bgp_known = facts.bgp is not None or (bool(bgp) and not uses_bgp)
     return layer2_known and bgp_known
-
-
-@lru_cache(maxsize=2)
-def _restarting(facts: Facts) -> frozenset[str]:
-    """Return the nodes that keep their IPs while a peer stands in for their speaker."""
-    return frozenset(name for name, node in node_health.health(facts).items() if node.restart.stand_in is not None)
 
 
 @lru_cache(maxsize=2)

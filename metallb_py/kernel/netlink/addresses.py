@@ -12,7 +12,7 @@ import errno
 import socket
 import struct
 from collections.abc import Callable, Mapping
-from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address
 from typing import Final
 
 import msgspec
@@ -29,11 +29,15 @@ RTMGRP_IPV4_IFADDR: Final = 0x10
 RTMGRP_IPV6_IFADDR: Final = 0x100
 IFA_ADDRESS: Final = 1
 IFA_LOCAL: Final = 2
+IFA_CACHEINFO: Final = 6
+IFA_FLAGS: Final = 8
 IFA_RT_PRIORITY: Final = 9
 IFA_F_TEMPORARY: Final = 0x01
+IFA_F_NODAD: Final = 0x02
 IFA_F_DADFAILED: Final = 0x08
 IFA_F_DEPRECATED: Final = 0x20
 IFA_F_TENTATIVE: Final = 0x40
+IFA_F_NOPREFIXROUTE: Final = 0x200
 _IFADDRMSG: Final = struct.Struct("=BBBxI")
 
 API_IP_METRIC: Final = struct.pack("=I", 6443)
@@ -79,6 +83,17 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     deprecated = bool(flags & IFA_F_DEPRECATED)
     temporary = bool(flags & IFA_F_TEMPORARY)
     return AddressChange(index, (packed, prefix_length), usable and not api_ip, deprecated, temporary, api_ip)
+
+
+def add_deprecated(index: int, address: IPv6Address, lifetime_s: int) -> None:
+    """Give an interface an IPv6 address for a time. It has no route, and the kernel prefers every other one as a source."""
+    message = (
+        _IFADDRMSG.pack(socket.AF_INET6, address.max_prefixlen, 0, index)
+        + client.attribute(IFA_LOCAL, address.packed)
+        + client.attribute(IFA_FLAGS, struct.pack("=I", IFA_F_NODAD | IFA_F_NOPREFIXROUTE))
+        + client.attribute(IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
+    )
+    client.request(RTM_NEWADDR, message, client.NLM_F_CREATE | client.NLM_F_REPLACE)
 
 
 class AddressWatch:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from config.model import NodeName, Peer
 from speaker.bgp.advertising.eligibility import listed_peers
 from speaker.decide import maintenance, serving, sharing
-from speaker.decide.peer_table import Routes, routes_at
+from speaker.decide.peer_table import Routes, routes_at, without_speaker_but_routes
 from speaker.decide.sharing import Group
 from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
@@ -86,21 +86,24 @@ def _limited_by(choice: GroupChoice, service: Service) -> Service:
 
 
 def better_crashed_node(service: Service, world: World) -> NodeName | None:
-    """Return a node that serves more Services on this IP, and whose routes a router retains after its speaker's crash.
+    """Return a node that serves more Services on this IP, and whose routes a router retains while it has no speaker.
 
     Nobody can ask whether it has advertised the IP. So this is a reason to add no route, but none to withdraw one.
     """
-    if not world.cluster.crashed or not _needs_choice(service, world):
+    if not _needs_choice(service, world):
+        return None
+    retained = without_speaker_but_routes(world.cluster)
+    if not retained:
         return None
     best = sharing.nodes_by_rule(sharing.linked_group(service, world), world, _best_nodes_despite_crashes)
     if world.me in best:
         return None
-    return min(best & world.cluster.crashed, default=None)
+    return min(best & retained, default=None)
 
 
 def _best_nodes_despite_crashes(group: Group, world: World) -> frozenset[NodeName]:
     retained = set()
-    for node in world.cluster.crashed:
+    for node in without_speaker_but_routes(world.cluster):
         if any(peer.graceful_restart for peer in _peers_for(world.cluster, group, node)):
             retained.add(node)
     return _best_nodes(group, world, working=frozenset(retained))

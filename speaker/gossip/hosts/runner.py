@@ -20,11 +20,9 @@ from metallb_py.telemetry.log import get_logger
 from speaker.decide.peer_table import Host
 from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_sockets import OpenPings
-from speaker.gossip.hosts.host_watch import CHECKERS, HostState, HostWatch, ProbeHost, SendToMembers, ShutdownNotice, Watch
+from speaker.gossip.hosts.host_watch import CHECKERS, HostState, HostWatch, ProbeHost, SendToMembers, ShutdownNotice
 from speaker.gossip.membership import Membership
 
-FOLLOW_ROUNDS: Final = 12
-"""How long a followed address may take to reply; a slow link is no reason to stop standing in."""
 SENDS_AT_ONCE: Final = 32
 NOTICE_COPIES: Final = 3
 """How often a shutdown notice is sent. A shutdown notice is a datagram, and nobody acknowledges it."""
@@ -33,7 +31,7 @@ NOTICE_COPIES: Final = 3
 class Hosts:
     """Probes the hosts of suspected and lost speakers, and shares the results.
 
-    Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only followed addresses are probed.
+    Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only replies() probes.
     """
 
     def __init__(
@@ -46,7 +44,7 @@ class Hosts:
     ) -> None:
         self.watch = HostWatch(membership.peers)
         self._peers = membership.peers
-        self.listeners: list[Callable[[], None]] = []
+        self.listeners: list[Callable[[], None]] = [membership.follow_hosts]
         """Called after a member is suspected, lost or back, and after each finding about a host."""
         self._membership = membership
         self._node_addresses = node_addresses
@@ -75,19 +73,6 @@ class Hosts:
             self.watch.lost_earlier(member, self._now())
         self._wake.set()
 
-    def follow(self, member: Member, addresses: Collection[IPAddress]) -> list[Watch]:
-        """Start probing each of a host's addresses, until the next call or unfollow().
-
-        Return the objects that get the results.
-        """
-        self.watch.follow(member, addresses, self._now())
-        self._wake.set()
-        return self.watch.followed
-
-    def unfollow(self) -> None:
-        """Stop the probes of single addresses that follow() has started."""
-        self.watch.followed = []
-
     async def replies(self, member: Member) -> bool:
         """Return whether a member's host answers a ping or a TCP connection, however late."""
         return await self._prober.measure(member.name, self._addresses(member))
@@ -109,9 +94,8 @@ class Hosts:
                         group.create_task(self._send(effect), name="tell findings")
                         continue
                     group.create_task(self._probe(effect), name="probe host")
-                    probes_whole_host = effect.address is None
                     host = self._peers[NodeName(effect.target.name)].host
-                    if probes_whole_host and host is not Host.ANSWERS:
+                    if host is not Host.ANSWERS:
                         group.create_task(self._await_late_reply(effect.target), name="await a late reply")
                 for listener in self.listeners:
                     listener()
@@ -136,14 +120,11 @@ class Hosts:
         patience = partial(self._prober.patience, probe.target.name, *control_names)
         state = HostState.UNKNOWN
         try:
-            if probe.address is not None:  # A followed address, which is probed without controls.
-                state = await self._prober.probe([probe.address], (), probe.target.port, lambda: FOLLOW_ROUNDS)
-            else:
-                state = await self._compare(probe, patience)
+            state = await self._compare(probe, patience)
         finally:
             extra_s = patience() * host_probe.ROUND_S
             changed = self.watch.probed(probe, state, self._now(), extra_s=extra_s)
-            if changed and probe.address is None:
+            if changed:
                 self._log.info("host_probed", member=probe.target.name, result=state.value)
             self._wake.set()
 

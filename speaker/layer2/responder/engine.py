@@ -75,7 +75,7 @@ class ResponderEngine:
     It calls `on_claim` when another host claims an owned IP, and `on_change` when the set of unusable links changes. `repeat_s`
     is the interval of periodic announcements; 0 disables them.
 
-    It calls `on_announced` after the first announcement of an IP, and `before_announcing` before owned IPs are announced again.
+    It calls `before_announcing` before owned IPs are announced again.
     Frames about an IP for which `is_held` is true wait for send_held().
     """
 
@@ -87,12 +87,10 @@ class ResponderEngine:
         *,
         on_claim: Callable[[Claimed], None],
         on_change: Callable[[], None] = lambda: None,
-        on_announced: Callable[[IPAddress], None] = lambda _: None,
         before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None,
         is_held: Callable[[IPAddress], bool] = lambda _: False,
         repeat_s: float = 0,
     ) -> None:
-        self._on_announced = on_announced
         self._before_announcing = before_announcing
         self._is_held = is_held
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
@@ -376,7 +374,6 @@ class ResponderEngine:
                     assert_never(effect)
         for effect in first:  # After all frames are sent: writing log lines takes longer than sending.
             self._log.info("first_garp_sent", address=str(effect.address), interface=effect.interface)
-            self._on_announced(effect.address)
 
     def _send(self, effect: SendFrame) -> bool:
         """Send and count a frame; return whether it was the first announcement of its address."""

@@ -49,7 +49,7 @@ class SiteBuilder:
     def _status(self, node, flags):
         profile = "subsecond" if {"--fast-failover", "--traffic-steering"} <= set(flags) else "patient"
         members = [{"name": name, "state": "alive"} for name in self.nodes]
-        health = {name: {"faults": [], "addresses": [], "bgp": True, "stand_in": None} for name in self.nodes}
+        health = {name: {"faults": [], "addresses": [], "bgp": True} for name in self.nodes}
         gossip = {"members": members, "profile": profile, "profile_configured": profile, "dead_for_s": {}}
         status = IDLE_SPEAKER | {"node": node, "gossip": gossip, "health": health}
         if "--fast-failover" in flags:

@@ -204,16 +204,18 @@ class Limit:
         return seconds + length_s if self.plus_length else seconds
 
 
-def _has_no_substitute(cell: Cell) -> bool:
-    """Return whether neither the router nor another speaker can act for the only node's speaker."""
-    lacks_route = cell.bgp and not cell.graceful_restart
-    lacks_stand_in = cell.new_client and cell.nodes == 1
-    return cell.only_node and (lacks_route or lacks_stand_in)
+def _loses_only_route(cell: Cell) -> bool:
+    return cell.only_node and cell.bgp and not cell.graceful_restart
 
 
 def _needs_its_speaker(cell: Cell) -> bool:
     """Nobody answers ARP for a crashed speaker, and a shared IP moves to a node that serves only some of its Services."""
     return cell.only_node and cell.layer2 and (cell.new_client or cell.shares_ip)
+
+
+def _lacks_kernel_answers(cell: Cell) -> bool:
+    """Without traffic steering, a replaced speaker is missed as a crashed one is."""
+    return not cell.recommended and _needs_its_speaker(cell)
 
 
 def _waits_for_hold_time(cell: Cell) -> bool:
@@ -285,7 +287,8 @@ LIMITS: Final = (
     NO_POD,
     Limit("Crashed Pod", [Disruption.POD_CRASH], 2, 2),
     # Speakers.
-    Limit("Only speaker", _RESTARTS, 1, 1, _has_no_substitute, plus_length=True),
+    Limit("Only speaker", _RESTARTS, 1, 1, _loses_only_route, plus_length=True),
+    Limit("Only speaker, no steering", [Disruption.SPEAKER_REPLACED], 1, 1, _lacks_kernel_answers, plus_length=True),
     Limit("Stopped speaker", [Disruption.SPEAKER_STOP], 1, 1, lambda cell: cell.only_node, plus_length=True),
     Limit("Crashed speaker", [Disruption.SPEAKER_CRASH, Disruption.SPEAKER_HANG], 12, 12, lambda cell: cell.new_client),
     Limit("Crashed speaker, only node", [Disruption.SPEAKER_CRASH], 1, 1, _needs_its_speaker, plus_length=True),

@@ -80,7 +80,7 @@ class SpeakerContainer:
             gossip=partial(GossipSockets, gossip, node, place.process),
             http_server=self._http_server,
             links=netfilter.Links(place.world, node),
-            kernel=node.quirks.kernel or netfilter.host_kernel(place.world, node),
+            kernel=node.quirks.kernel or netfilter.host_kernel(place.world, place.switch, node),
             uptime_s=lambda: place.world.now - node.booted_at,
             claim_first_start=lambda: node.claim_first_start(self.pod.name),
             packet_socket=partial(sockets.NeighborSocket, place),

@@ -21,9 +21,12 @@ from metallb_py.kernel.netlink.routing import ReturnRoute
 from speaker.decide.world import Link
 from speaker.forwarding.rules.connection_sets import SHORT_IDLE_S
 from speaker.layer2.host.link_reader import LinkListener
+from speaker.restart import answer_rules
+from tests.support.simulated_cluster.kernel_answers import AnswerTable
 from tests.support.simulated_cluster.nftables import Table
 from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import FIRST, Network
+from tests.support.simulated_cluster.switch import Switch
 from tests.support.simulated_cluster.world import World
 
 BUSY_HOST_FACTOR: Final = 10
@@ -35,17 +38,24 @@ POD_BRIDGE: Final = 100
 """The index of cni0."""
 
 
-def host_kernel(world: World, node: Node) -> HostKernel:
+def host_kernel(world: World, switch: Switch, node: Node) -> HostKernel:
     return HostKernel(
-        open_table=partial(Nft, world, node),
+        open_table=partial(_open_table, world, switch, node),
         conntrack=Conntrack(world, node),
         routing=Routing(node),
         routes_through=_nothing,
         main_routes=partial(_main_routes, node),
         interfaces=partial(_interfaces, node),
+        add_deprecated_address=lambda *_: None,  # The switch floods multicast.
         read_sysctl=partial(_read_sysctl, node),
         survey=lambda: asyncio.sleep(0),
     )
+
+
+def _open_table(world: World, switch: Switch, node: Node, kind: Kind) -> Nft | AnswerTable:
+    if kind == answer_rules.KIND:
+        return AnswerTable(world, switch, node, partial(_run_program, world, node, "nft", kind.name))
+    return Nft(world, node, kind)
 
 
 def index_of(network: Network) -> int:

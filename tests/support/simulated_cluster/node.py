@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from metallb_py.kernel.local_http import Response
     from speaker.health.kube_proxy import Result
     from tests.support.simulated_cluster.containers import SpeakerContainer
+    from tests.support.simulated_cluster.kernel_answers import KernelAnswers
     from tests.support.simulated_cluster.kube_proxy import KubeProxy
     from tests.support.simulated_cluster.kubelet import Kubelet
     from tests.support.simulated_cluster.pods import Pod
@@ -89,6 +90,8 @@ class Node(Host):
         """The speaker's nftables tables, by family."""
         self.conntrack: dict[Packet, Tracked] = {}
         self.conntrack_dumps = 0
+        self.kernel_answers: KernelAnswers | None = None
+        """The table that answers ARP and NDP between two speakers."""
         self.trace_watchers: list[Callable[[Network, Packet], None]] = []
         """The packet sockets that wait for traces."""
         self.quirks = Quirks()
@@ -159,4 +162,5 @@ class Node(Host):
         self._processes.clear()
         self.tables.clear()
         self.trace_watchers.clear()
+        self.kernel_answers = None
         self.conntrack.clear()

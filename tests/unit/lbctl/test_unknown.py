@@ -17,7 +17,7 @@ from lbctl.commands import doctor, explain, peers, pools, status
 from lbctl.facts.api import CONFIG_KINDS, kinds
 from lbctl.facts.model import Facts
 from speaker.bgp.peers.neighbors import RECOMMENDED_HOLD_TIME_S
-from speaker.decide.health import Check, Fault, NodeHealth, Restart, Stopping
+from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health import status as health_status
 from tests.support.lbctl.clusters import (
     CLAIM,
@@ -136,8 +136,9 @@ def test_a_node_that_may_not_announce_needs_no_probe() -> None:
 
 
 def test_an_ip_that_is_held_during_a_speaker_restart_is_announced() -> None:
-    for restart, exit_status in ((Restart(Stopping.REPLACED, "n2"), 0), (Restart(), 1)):
-        peer = speaker("n2", winner="n1") | {"health": health_status.write({"n1": NodeHealth(restart=restart)})}
+    for reason, exit_status in (("KEPT_IN_RESTART", 0), ("LOST_ELECTION", 1)):
+        peer = speaker("n2", winner="n1")
+        peer["plan"]["services"]["default/web"]["reason"] = reason
         assert (
             explain.render(a_cluster(*ONE_NODE, an_advertisement(), statuses=(peer,)), "web", "default", "json") == exit_status
         )

@@ -197,7 +197,7 @@ def test_a_pod_is_not_spared_for_a_shared_ip_that_its_node_had_no_interface_for(
     [
         (bgp("n1", "n2"), UPLINK_DOWN, UPLINK_DOWN, False),
         (bgp("n1", "n2"), NodeHealth(restart=Restart(bgp=BgpRestart.OPENING, peers_down_before=UPLINK)), UPLINK_DOWN, False),
-        (bgp("n1", "n2"), NodeHealth(peers_down=UPLINK, restart=Restart(bgp=BgpRestart.REOPENING)), UPLINK_DOWN, True),
+        (bgp("n1", "n2"), NodeHealth(peers_down=UPLINK, restart=Restart(bgp=BgpRestart.INTERRUPTED)), UPLINK_DOWN, True),
         (bgp("n1", "n2"), NodeHealth(bgp=True), UPLINK_DOWN, True),
         (bgp("n1"), UPLINK_DOWN, NodeHealth(bgp=True), True),  # A pause may have ended its session for a moment.
         (bgp("n1", "n3"), UPLINK_DOWN, UPLINK_DOWN, True),  # n3 has no Pod.

@@ -4,9 +4,18 @@ import math
 
 import pytest
 
-from speaker.decide.health import BgpRestart, NodeHealth, Restart, peer_id
-from speaker.decide.peer_table import Host, PeerEvent, PeerTable, Routes, Row, SpeakerState, routes_at
-from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S
+from speaker.decide.health import BgpRestart, NodeHealth, Restart, Stopping, peer_id
+from speaker.decide.peer_table import (
+    Host,
+    PeerEvent,
+    PeerTable,
+    Routes,
+    Row,
+    SpeakerState,
+    routes_at,
+    without_speaker_but_routes,
+)
+from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S, REPLACEMENT_S
 from speaker.decide.world import Cluster, Node
 from tests.unit.speaker.bgp.builders import router
 from tests.unit.speaker.peers import a_table, join
@@ -148,3 +157,50 @@ def test_routes_are_presumed_only_for_a_speaker_that_had_a_session(has_session, 
     table.follow_sessions({"b": NodeHealth(bgp=has_session, peers_down=(peer_id("refusing"),))})
     table.handle("b", PeerEvent.DECLARED_DEAD, 0)
     assert presumed_at(table, 0) == expected
+
+
+def after_a_leave(**node):
+    table = a_table("bc")
+    table.follow_cluster(Cluster(nodes={"b": Node("b", **node)}))
+    table.handle("b", PeerEvent.LEFT, 0)
+    table.handle("b", PeerEvent.WATCH_BEGAN, 0)
+    return table
+
+
+def restarting_at(table, now):
+    table.tick(now)
+    return table.restarting
+
+
+def test_a_node_restarts_its_speaker_for_a_limited_time():
+    table = after_a_leave()
+    assert (restarting_at(table, 1), table.wake_at) == ({"b"}, REPLACEMENT_S)
+    assert not restarting_at(table, REPLACEMENT_S)
+
+
+def test_a_restart_ends_when_the_host_is_silent_for_longer_than_a_pause():
+    table = after_a_leave()
+    table.handle("b", PeerEvent.PROBE_UNANSWERED, 5)
+    assert (restarting_at(table, 5), table.wake_at) == ({"b"}, 5 + PATIENCE_S)
+    assert not restarting_at(table, 5 + PATIENCE_S)
+
+
+def test_a_shutdown_is_no_restart():
+    table = after_a_leave()
+    table.shutdown_announced("b")
+    assert not restarting_at(table, 1)
+    assert not restarting_at(after_a_leave(draining=True), 1)
+
+
+@pytest.mark.parametrize(
+    ("last", "has_routes"),
+    [
+        (NodeHealth(bgp=True), True),
+        (NodeHealth(restart=Restart(bgp=BgpRestart.INTERRUPTED)), True),
+        (NodeHealth(restart=Restart(Stopping.MAY_SHUT_DOWN, BgpRestart.INTERRUPTED)), False),
+        (NodeHealth(), False),
+    ],
+)
+def test_a_replaced_speaker_leaves_routes_behind_if_it_had_sessions(last, has_routes):
+    cluster = Cluster(restarting=frozenset("b"), departed={"b": last})
+    assert without_speaker_but_routes(cluster) == ({"b"} if has_routes else set())

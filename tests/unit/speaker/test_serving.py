@@ -74,15 +74,15 @@ GRACEFUL = router("one", 1, graceful_restart=True)
     ("health", "peer", "expected"),
     [
         (NodeHealth(), GRACEFUL, Obstacle.NO_ROUTES),
-        (NodeHealth(restart=Restart(Stopping.REPLACED, "a")), GRACEFUL, None),
+        (NodeHealth(restart=Restart(Stopping.REPLACED)), GRACEFUL, None),
         (NodeHealth(restart=Restart(bgp=BgpRestart.OPENING)), GRACEFUL, None),
-        (NodeHealth(restart=Restart(Stopping.REPLACED, "a")), ONE, Obstacle.NO_ROUTES),
+        (NodeHealth(restart=Restart(Stopping.REPLACED)), ONE, Obstacle.NO_ROUTES),
         (
-            NodeHealth(restart=Restart(Stopping.REPLACED, "a")),
+            NodeHealth(restart=Restart(Stopping.REPLACED)),
             router("one", 1, graceful_restart=True, node_selectors=(labelled(rack="2"),)),
             Obstacle.NO_ROUTES,
         ),
-        (NodeHealth(restart=Restart(Stopping.MAY_SHUT_DOWN, "a")), GRACEFUL, Obstacle.NO_ROUTES),
+        (NodeHealth(restart=Restart(Stopping.MAY_SHUT_DOWN)), GRACEFUL, Obstacle.NO_ROUTES),
     ],
 )
 def test_without_a_session_only_a_graceful_restart_keeps_the_routes(health, peer, expected):

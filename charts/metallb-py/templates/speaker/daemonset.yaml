@@ -73,9 +73,6 @@ spec:
         {{- if ne (int $values.preemptDelay) 35 }}
         - --preempt-delay={{ int $values.preemptDelay }}
         {{- end }}
-        {{- if not $values.standIn.enabled }}
-        - --disable-stand-in
-        {{- end }}
         {{- if .Values.fastFailover.enabled }}
         - --fast-failover
         {{- if eq .Values.fastFailover.scope "All" }}

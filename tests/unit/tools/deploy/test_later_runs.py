@@ -104,7 +104,7 @@ def test_the_variables_of_other_programs_pass():
 
 
 @pytest.mark.parametrize(
-    "name", ["recomended", "recommended", "speaker.standIn.enabled", "\xa0\xa0enabled", "rbac.asking:true"]
+    "name", ["recomended", "recommended", "speaker.nodeHealth.enabled", "\xa0\xa0enabled", "rbac.asking:true"]
 )
 def test_a_mistaken_key_stops_the_run_unless_the_release_has_it(name, capsys):
     with pytest.raises(DeployError, match="would ignore"):
