@@ -154,9 +154,10 @@ def _samples(options: argparse.Namespace, deadline: float) -> Iterator[Facts]:
 
 
 def choose_settled(samples: Iterable[Facts]) -> Facts:
-    """Return the first facts without a problem in which all features work; else the last without a problem; else the last.
+    """Return the first facts without a problem in which all features pass; else the last without a problem; else the last.
 
     Some clusters never have all features, and waiting for those must not change the exit status.
+    Speakers need some seconds to find the tunnel's port closed, and `make deploy` should name that.
     """
     without_problem = None
     for facts in samples:
@@ -164,7 +165,8 @@ def choose_settled(samples: Iterable[Facts]) -> Facts:
             return facts
         if _exit_status(_state(facts, after_rollout=True)) != EXIT_OK:
             continue
-        if not availability.warnings(facts):
+        is_testing = any(status.steering and status.steering.untested for status in facts.speakers.values())
+        if not is_testing and not availability.warnings(facts):
             return facts
         without_problem = facts
     return facts if without_problem is None else without_problem

@@ -30,7 +30,10 @@ RULES = yaml.safe_load((MONITORING / "alerts.yaml").read_text())
 CHART_OPTIONS = (
     "controller.replicas=2,controller.gatewayAddresses=true,controller.webhookMode=disabled,fastFailover.enabled=true",
     "speaker.memberlist.enabled=false,speaker.bgp=false,speaker.frr.enabled=true",
-    "speaker.nodeHealth.enabled=false,speaker.wanConfig=true,frrk8s.enabled=true,controller.webhookMode=onlywebhook",
+    (
+        "recommended.enabled=false,speaker.nodeHealth.enabled=false,speaker.wanConfig=true,frrk8s.enabled=true,"
+        "controller.webhookMode=onlywebhook"
+    ),
     "speaker.enabled=false",
     "controller.enabled=false,speaker.secretName=own-key",  # The generated Secret is deleted with the controller.
 )

@@ -152,8 +152,8 @@ def clone(empty_cluster: Cluster, tmp_path: Path) -> Clone:
     return clone
 
 
-def printed_plan(clone: Clone, flags: str = "") -> str:
-    return clone.shell(f"lbctl migrate plan --metallb-version={NEWEST_METALLB} {flags} 2>/dev/null")
+def printed_plan(clone: Clone) -> str:
+    return clone.shell(f"lbctl migrate plan --metallb-version={NEWEST_METALLB} 2>/dev/null")
 
 
 def pod_images(cluster: Cluster) -> set[str]:
