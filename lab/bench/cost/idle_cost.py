@@ -1,6 +1,6 @@
 """What idle installs cost on real clusters: CPU time, memory and API requests.
 
-Both installs of each checkout, and MetalLB if METALLB_BIN is set, get a cluster with three nodes and one Service. The clusters
+Each checkout, and MetalLB if METALLB_BIN is set, gets a cluster with three nodes and one Service. The clusters
 run at once, so that other load on the machine affects all alike.
 """
 
@@ -20,7 +20,7 @@ from typing import Final
 
 from lab.bench.support import arguments, table
 from lab.bench.support.host_load import HostLoad
-from lab.bench.support.installs import METALLB, Install, add_checkouts_option, installs_of
+from lab.bench.support.installs import COMPONENT, METALLB, Install, add_checkouts_option, installs_of
 from lab.bench.support.pod_memory import pod_sizes
 from lab.cluster import downloads
 from lab.cluster.handle import NAMESPACE, Cluster, running
@@ -51,7 +51,7 @@ def set_up(stack: ExitStack, install: Install, images: Mapping[Path, bytes]) -> 
         testbed.install_metallb(cluster, install.folder)
     else:
         cluster.load_image(images[install.folder])
-        apply_manifests(cluster, *install.components, manifests=install.folder / "manifests")
+        apply_manifests(cluster, COMPONENT, manifests=install.folder / "manifests")
         cluster.wait_installed()
     cluster.deploy_web()
     return cluster
@@ -120,7 +120,7 @@ def measure(installs: Sequence[Install], images: Mapping[Path, bytes], seconds: 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
-    arguments.add_selection(parser, "--installs", ("default", "recommended", METALLB))
+    arguments.add_selection(parser, "--installs", ("default", METALLB))
     parser.add_argument("--seconds", type=arguments.positive, default=120, help="for the speakers' CPU time")
     parser.add_argument("--request-seconds", type=int, default=900, help="for the controller's requests")
     add_checkouts_option(parser)

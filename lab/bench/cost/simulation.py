@@ -1,7 +1,7 @@
 """How many stories of the simulated cluster one core runs in an hour.
 
 It runs the stories of the seeds from 0 with three nodes, one at a time and without shrinking. A story whose losses must be
-compared with the basic install's runs twice, and counts once.
+compared with that without the permissions runs twice, and counts once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The manual's comparison of both installs with MetalLB, in turns: `make compare`.
+"""The manual's comparison of metallb-py with MetalLB, in turns: `make compare`.
 
 Each turn has new clusters with flannel to itself.
 MetalLB is built with Go, unless METALLB_BIN names a directory with its `controller` and `speaker`.
@@ -121,7 +121,7 @@ ROUTED: Final = Section(
         "## BGP as a client sees it\n\n"
         f"All have the same router, FRR with ECMP, and unless named otherwise a hold time of {HOLD_TIME_S} s.\n"
         f"With the default hold time of {DEFAULT_HOLD_TIME_S} s there is no BFD. Route failover has graceful restart.\n"
-        "The basic install and MetalLB's native mode have neither BFD nor graceful restart.\n"
+        "Plain metallb-py and MetalLB's native mode have neither BFD nor graceful restart.\n"
         f"The others have both, with BFD at 3 x {BFD_MS} ms. MetalLB's FRR mode runs this host's FRR."
     ),
     subject="event",
@@ -136,7 +136,7 @@ ROUTED: Final = Section(
     ),
 )
 LAYER2: Final = Mode(
-    columns={product: PRODUCTS[product] for product in ("default", "recommended", "strict-network", "metallb")},
+    columns={product: PRODUCTS[product] for product in ("default", "metallb")},
     sections=(FAILOVER, INGRESS, ONE_SERVER),
     scenarios=("maintenance", "silence-1.5", "power", "node-reboot", *INGRESS_VICTIMS, "server-reboot"),
     default_runs=3,
@@ -144,12 +144,12 @@ LAYER2: Final = Mode(
 )
 BGP: Final = Mode(
     columns={
-        "default": "basic install",
+        "default": "metallb-py",
         "metallb": "MetalLB, native mode",
-        "plain-bfd": "recommended install",
+        "plain-bfd": "metallb-py, BFD",
         "metallb-frr": "MetalLB, FRR mode",
-        "recommended": "recommended install, direct server return",
-        "route-failover": "recommended install, route failover, default hold time",
+        "direct-return": "metallb-py, BFD and direct server return",
+        "route-failover": "metallb-py, route failover, default hold time",
         "metallb-defaults": "MetalLB, native mode, default hold time",
     },
     sections=(ROUTED,),

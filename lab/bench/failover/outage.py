@@ -19,18 +19,16 @@ from lab.bench.support.outage import report, runs
 from lab.bench.support.outage.measurement import Result
 from lab.bench.support.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
 from lab.cluster import downloads
-from lab.harness.testbed import NGINX, TARGETS, TWO_TIERS, UDP
+from lab.harness.testbed import NGINX, TARGETS, UDP
 from lab.network.topology import Cni
 
 DOWNLOAD: Final = downloads.for_cluster
 LEFT_OUT: Final = {
     "metallb": (*BGP, NGINX, *DIRECT_RETURN),
-    "fast-failover": ("ingress", TWO_TIERS, NGINX, *DIRECT_RETURN),
-    "default": (NGINX, *DIRECT_RETURN),
-    "strict-network": DIRECT_RETURN,
+    "basic": (NGINX, *DIRECT_RETURN),
 }
-"""MetalLB's native BGP mode has no BFD, fast-failover alone does nothing for Pods behind an ingress controller, and direct
-server return needs traffic steering. Nothing but a redirect keeps nginx, with its fixed list, from a dead Pod."""
+"""MetalLB's native BGP mode has no BFD, and direct server return needs traffic steering. Nothing but a redirect keeps nginx,
+with its fixed list, from a dead Pod."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

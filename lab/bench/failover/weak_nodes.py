@@ -1,4 +1,4 @@
-"""Failover with starved speakers, a flapping link and a lossy link, for both installs and MetalLB.
+"""Failover with starved speakers, a flapping link and a lossy link, for metallb-py and MetalLB.
 
 For each fault, every product gets a new lab with its Pods as processes. These labs run side by side, so they meet the same
 load, and none is measured while another starts or stops. MetalLB is built with Go, unless METALLB_BIN names its programs.

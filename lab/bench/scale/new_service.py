@@ -1,8 +1,8 @@
 """A speaker's CPU time for one new Service among many.
 
-The API server is real, and so is one speaker of each install, and of MetalLB if METALLB_BIN is set. They see the same Services.
-Each is another node of the cluster, sees stubs in place of the others, and announces an equal share. The idle rate is
-subtracted.
+The API server is real, and so is one speaker of each checkout, and of MetalLB if METALLB_BIN is set. They see the same
+Services. Each is another node of the cluster, sees stubs in place of the others, and announces an equal share. The idle rate
+is subtracted.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What route failover costs real speakers among many Services.
 
-Three nodes have the recommended install, and peer with two BIRD routers without BFD. The Services have the policy Cluster and
+Three nodes peer with two BIRD routers without BFD. The Services have the policy Cluster and
 a Pod on each node, except for two Local ones, which are the first and the last to be created. For each size:
 
     adding the annotation   the suspicions among the speakers, and the CPU time of the busiest
@@ -178,7 +178,7 @@ async def _outage_s(stage: Stage, addresses: list[str]) -> float:
 
 
 async def _measure(stage: Stage, sizes: list[int], report: Report) -> None:
-    await products.install_in_lab(stage, "recommended")
+    await products.install_in_lab(stage, "default")
     routers = stage.topology.routers
     stage.set_routers(fabric.configurations(stage.topology, kinds=[Kind.BIRD] * len(routers)))
     stage.configure(bgp_stage.objects(routers, None, twice=False, addresses=ADDRESSES))

@@ -1,4 +1,4 @@
-"""Puts an install of any checkout, or MetalLB, into a lab, so that releases can be measured side by side."""
+"""Puts any checkout, or MetalLB, into a lab, so that releases can be measured side by side."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from typing import Any, Final
 
 from config import yaml_text
 from lab.bench.support import products
-from lab.harness.site import BASIC
 from lab.harness.stage import Stage
 from lab.paths import REPO_ROOT
 from lab.waiting import until
 
 METALLB: Final = "MetalLB"
+COMPONENT: Final = "recommended"
+"""It gives a checkout of 0.14 the install that is the default today."""
 _WORKLOADS: Final = frozenset({"DaemonSet", "Deployment"})
 _LASTING: Final = frozenset({"CustomResourceDefinition", "Namespace"})
 """Deleting these would take long, and the pools with it."""
@@ -27,17 +28,10 @@ _LASTING: Final = frozenset({"CustomResourceDefinition", "Namespace"})
 
 @dataclass(frozen=True, slots=True)
 class Install:
-    """`kind` is "default", "recommended" or METALLB. `folder` is a checkout, or has MetalLB's programs."""
+    """`kind` is "default" or METALLB. `folder` is a checkout, or has MetalLB's programs."""
 
     kind: str
     folder: Path
-
-    @property
-    def components(self) -> tuple[str, ...]:
-        """The Kustomize components that give this kind. In a checkout of 0.14, the base is the basic install."""
-        if self.kind == "recommended":
-            return ("recommended",)
-        return tuple(name for name in BASIC if (self.folder / "manifests" / "components" / name).is_dir())
 
     def __str__(self) -> str:
         return f"{self.kind} ({self.folder.name})"
@@ -90,7 +84,7 @@ def _manifests(stage: Stage, install: Install) -> list[dict[str, Any]]:
         return products.metallb_in_lab()
     with tempfile.TemporaryDirectory() as folder:
         base = os.path.relpath(install.folder / "manifests", folder)
-        components = [f"{base}/components/{name}" for name in install.components]
+        components = [f"{base}/components/{COMPONENT}"]
         overlay = {"resources": [base], "components": components}
         Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
         documents: list[dict[str, Any]] = list(yaml_text.load_all(stage.user.run("kustomize", folder)))

@@ -46,7 +46,7 @@ NETWORK: Final = IPv4Network("198.19.0.0/16")
 SYSTEM: Final = "metallb-system"
 SPEAKER_PODS: Final = f"/api/v1/namespaces/{SYSTEM}/pods"
 CUSTOM: Final = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}"
-FLAGS: Final = {"default": (), "recommended": ("--fast-failover", "--fast-failover-scope=All", "--traffic-steering")}
+FLAGS: Final = {"default": ("--fast-failover", "--fast-failover-scope=All", "--traffic-steering")}
 _INSTALLED: Final = ("base/00*", "crds/*", "base/10*", "base/12*")
 _HEALTH_PORT: Final = 17472
 

@@ -1,4 +1,4 @@
-"""The load balancers that benchmarks compare: our installs, and MetalLB's programs from METALLB_BIN."""
+"""The load balancers that benchmarks compare: metallb-py, and MetalLB's programs from METALLB_BIN."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from lab.clients.kubectl import basic_documents
+from lab.clients.kubectl import MANIFESTS, documents
 from lab.cluster import metallb
 from lab.cluster.handle import Cluster
 from lab.harness import testbed
@@ -19,23 +19,22 @@ from lab.harness.site import BASIC, apply_manifests
 from lab.harness.stage import Stage
 from lab.paths import REPO_ROOT, LabError
 
-COMPONENTS: Final = {
-    "default": BASIC,
-    "fast-failover": ("without-traffic-steering",),
-    "recommended": (),
+COMPONENTS: Final[dict[str, tuple[str, ...]]] = {
+    "default": (),
+    "basic": BASIC,
     "plain-bfd": (),
+    "direct-return": (),
     "route-failover": (),
-    "strict-network": ("recommended", "strict-network"),
 }
-"""Our installs, each with its components of manifests/components.
+"""The forms of metallb-py, each with its components of manifests/components. `basic` is the one without the permissions.
 
-`plain-bfd` and `route-failover` differ from `recommended` only behind a router; see outage/routed.py.
+The last three differ from `default` only behind a router; see outage/routed.py.
 """
 METALLB: Final = "metallb"
 METALLB_WITH_FRR: Final = "metallb-frr"
 METALLB_WITH_DEFAULTS: Final = "metallb-defaults"
 """It differs from METALLB only behind a router, where it has the default hold time."""
-COMPARED: Final = {"default": "basic install", "recommended": "recommended install", METALLB: "MetalLB"}
+COMPARED: Final = {"default": "metallb-py", METALLB: "MetalLB"}
 """The usual columns of a table, each with its heading."""
 
 
@@ -110,8 +109,8 @@ def _with_speaker_of(commit: str) -> list[dict[str, Any]]:
     archive = subprocess.check_output(["git", "-C", REPO_ROOT, "archive", commit])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "^./(tests|lab)/", "."], cwd=folder, check=True)
-    manifests = list(basic_documents())
+    manifests = list(documents(MANIFESTS))
     (container,) = (one["spec"]["template"]["spec"]["containers"][0] for one in manifests if one["kind"] == "DaemonSet")
-    script = f"import os, sys; os.chdir({str(folder)!r}); os.execv(sys.executable, [sys.executable, '-m', 'speaker'])"
-    container |= {"command": ["python3", "-c", script], "args": []}
+    script = f"import os, sys; os.chdir({str(folder)!r}); os.execv(sys.executable, [sys.executable, '-m', *sys.argv[1:]])"
+    container["command"] = ["python3", "-c", script]
     return manifests

@@ -1,4 +1,4 @@
-"""Services with and without direct server return, in the recommended install on a real cluster.
+"""Services with and without direct server return, on a real cluster.
 
 Both kinds exist side by side, in layer 2 mode or with BGP. METALLB_BIN names a directory with MetalLB's `controller` and
 `speaker`, for its column in layer 2 mode.
@@ -23,7 +23,7 @@ DOWNLOAD: Final = downloads.for_cluster
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the flags."""
-    available = ["recommended", products.METALLB] if products.has_metallb() else ["recommended"]
+    available = ["default", products.METALLB] if products.has_metallb() else ["default"]
     arguments.add_selection(parser, "--products", available)
     parser.add_argument("--bgp", action="store_true", help="compare with plain multipath behind a router, without MetalLB")
     parser.add_argument("--parts", nargs="+", choices=layer2.PARTS | bgp.PARTS, help="otherwise all that the protocol has")
@@ -40,7 +40,7 @@ def run(options: argparse.Namespace) -> None:
         raise argparse.ArgumentTypeError(
             f"--parts: {'with' if options.bgp else 'without'} --bgp, choose from {', '.join(known_parts)}"
         )
-    names = ["recommended"] if options.bgp else options.products  # MetalLB's native BGP mode has no BFD.
+    names = ["default"] if options.bgp else options.products  # MetalLB's native BGP mode has no BFD.
     products.require(names)
     samples = Samples()
     for product in names:

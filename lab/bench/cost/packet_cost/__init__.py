@@ -44,9 +44,8 @@ PAUSE_S: Final = 0.02
 CASES: Final = {
     "control": "",
     "default": "default",
-    "recommended": "recommended",
-    "direct-return": "recommended",
-    "after-move": "recommended",
+    "direct-return": "default",
+    "after-move": "default",
     "metallb": METALLB,
 }
 """The install of each case."""

@@ -1,4 +1,4 @@
-"""The speed, CPU time and memory of the basic install, beside MetalLB's and other commits'.
+"""The speed, CPU time and memory of metallb-py, beside MetalLB's and other commits'.
 
 METALLB_BIN is a directory with MetalLB's `speaker` and `controller`, or with one such directory per version, of which the
 newest is used. The products take turns, each run has a fresh lab, and the table shows medians.

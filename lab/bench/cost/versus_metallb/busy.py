@@ -3,8 +3,7 @@
 The part `busy` creates 10,000 LoadBalancer Services and changes 5,000 endpoints a minute, like constant rollouts. The Services
 are labeled for another service proxy, because kube-proxy would need a whole core for them.
 
-In the search for leaks, each round creates and deletes Services with new names and IPs, on two nodes with the recommended
-install.
+In the search for leaks, each round creates and deletes Services with new names and IPs, on two nodes.
 """
 
 from __future__ import annotations
@@ -106,7 +105,7 @@ async def look_for_leaks(services: int, rounds: int) -> None:
         raise argparse.ArgumentTypeError(f"--rounds times --services exceeds the pool {ADDRESSES}; try --services 300")
     with fresh_lab("leaks", nodes=2) as where:
         async with Stage.opened(where) as stage:
-            await products.install_in_lab(stage, "recommended")
+            await products.install_in_lab(stage, "default")
             await many_services.add_pool(stage, ADDRESSES)
             pids = {f"speaker {node}": pid for node, pid in sorted(stage.speakers().items())}
             pids["controller"] = stage.pods("controller-")[0]["pids"]["controller"]

@@ -62,11 +62,11 @@ class Setup:
 
 SETUPS: Final = (
     Setup("controller", True, Controller),
-    Setup("default, layer 2", False, lambda client: Speaker(client, recommended=False)),
-    Setup("default, BGP", True, lambda client: Speaker(client, recommended=False)),
-    Setup("recommended, layer 2", False, lambda client: Speaker(client, recommended=True)),
-    Setup("recommended, BGP", True, lambda client: Speaker(client, recommended=True)),
-    Setup("recommended, route failover", True, AnsweredSpeaker, route_failover=True),
+    Setup("basic, layer 2", False, lambda client: Speaker(client, recommended=False)),
+    Setup("basic, BGP", True, lambda client: Speaker(client, recommended=False)),
+    Setup("default, layer 2", False, lambda client: Speaker(client, recommended=True)),
+    Setup("default, BGP", True, lambda client: Speaker(client, recommended=True)),
+    Setup("default, route failover", True, AnsweredSpeaker, route_failover=True),
 )
 
 

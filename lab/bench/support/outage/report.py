@@ -58,7 +58,7 @@ def runs(results: Sequence[Result], *key: str) -> list[Result]:
 
 
 def tables(results: Sequence[Result]) -> str:
-    """Return a table of lasting and one of passing faults, where the basic install is worse than MetalLB, and the load."""
+    """Return a table of lasting and one of passing faults, where metallb-py is worse than MetalLB, and the load."""
     products = [one for one in PRODUCTS if any(result.product == one for result in results)]
     lines, worse = [], []
     for lasting in (True, False):

@@ -1,8 +1,7 @@
 """The testbed that compares BGP modes. Every product gets the same router.
 
-The router is FRR, because BIRD 2.0 cannot combine BFD with graceful restart. It offers both to every product, but only the
-recommended install and MetalLB's FRR mode use them. That install runs twice: as `recommended`, whose Services also have
-direct server return, and as `plain-bfd`, whose Services do not.
+The router is FRR, because BIRD 2.0 cannot combine BFD with graceful restart. It offers both to every product, but only
+MetalLB's FRR mode, `plain-bfd` and `direct-return` use them. The Services of the last also have direct server return.
 
 Two products have no BFD and the default hold time: `route-failover`, with that annotation and graceful restart, and
 `metallb-defaults`, in native mode. All others have HOLD_TIME_S.
@@ -37,8 +36,8 @@ class RoutedTestbed(Testbed):
     """A testbed for the targets `routed-local` and `routed-cluster`."""
 
     def __init__(self, cluster: Cluster, targets: Collection[str], product: str) -> None:
-        self._direct_return = product == "recommended"
-        self._bfd_and_graceful_restart = product in {"recommended", "plain-bfd", "metallb-frr"}
+        self._direct_return = product == "direct-return"
+        self._bfd_and_graceful_restart = product in {"direct-return", "plain-bfd", "metallb-frr"}
         self._route_failover = product == "route-failover"
         self._has_default_hold_time = product in {"route-failover", "metallb-defaults"}
         cluster.apply(Path(__file__).with_name("graceful_web.yaml").read_text(encoding="utf-8"))

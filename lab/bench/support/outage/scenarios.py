@@ -19,12 +19,11 @@ from lab.network.topology import CONTROL_PLANE
 from lab.waiting import wait_for
 
 PRODUCTS: Final = {
-    "default": "basic install",
-    "fast-failover": "fast failover alone",
-    "recommended": "recommended install",
-    "plain-bfd": "recommended install, BFD without direct server return",
-    "route-failover": "recommended install, route failover",
-    "strict-network": "recommended install, strict network",
+    "default": "metallb-py",
+    "basic": "basic install",
+    "plain-bfd": "metallb-py, BFD",
+    "direct-return": "metallb-py, BFD and direct server return",
+    "route-failover": "metallb-py, route failover",
     "metallb": "MetalLB",
     "metallb-frr": "MetalLB, FRR mode",
     "metallb-defaults": "MetalLB, default hold time",
@@ -153,7 +152,7 @@ class Scenario:
     """Connections that still fail then mean "no recovery"."""
     timeout_s: float = TIMEOUT_S
     layout: str = "standard"
-    products: tuple[str, ...] = ("default", "fast-failover", "recommended", "strict-network", "metallb")
+    products: tuple[str, ...] = ("default", "metallb")
     """The products that run it unless the command line names it."""
     role: Role | None = None
     """The victim's role behind an ingress controller. The run then lasts until Traefik has dropped the victim's Pod."""
@@ -161,21 +160,19 @@ class Scenario:
     """The results record what `lbctl what-if` has predicted."""
 
 
-def _reboot(seconds: int, products: tuple[str, ...]) -> Scenario:
+def _reboot(seconds: int) -> Scenario:
     return Scenario(
         f"the switch reboots for {seconds} s",
         partial(events.reboot_switch, seconds=seconds),
         EACH_NODE,
         watch_s=20,
         limit_s=70,
-        products=products,
     )
 
 
-_COMPARED: Final = ("default", "recommended", "strict-network", "metallb")
 _speaker_rollout: Final = partial(_rolling_update, "speaker", namespace=NAMESPACE)
 _lasting: Final = partial(Scenario, lasting=True, watch_s=8, limit_s=20)
-_recommended: Final = partial(_lasting, watch_s=15, limit_s=70, products=("recommended",))
+_ours_only: Final = partial(_lasting, watch_s=15, limit_s=70, products=("default",))
 _behind_ingress: Final = partial(
     _lasting,
     fault=Testbed.power_cut,
@@ -183,7 +180,6 @@ _behind_ingress: Final = partial(
     watch_s=12,
     limit_s=120,
     layout="stacked",
-    products=_COMPARED,
 )
 _one_server: Final = partial(
     Scenario,
@@ -191,7 +187,6 @@ _one_server: Final = partial(
     watch_s=AFTER_RETURN_S,
     limit_s=AFTER_RETURN_S + 60,
     layout="one-server",
-    products=_COMPARED,
     asks_what_if=True,
 )
 _one_agent: Final = partial(_one_server, layout="one-server-one-agent")
@@ -199,7 +194,7 @@ _routed: Final = partial(
     Scenario,
     targets=ROUTED,
     layout="routed",
-    products=("default", "recommended", "plain-bfd", "route-failover", "metallb", "metallb-frr", "metallb-defaults"),
+    products=("default", "plain-bfd", "direct-return", "route-failover", "metallb", "metallb-frr", "metallb-defaults"),
 )
 
 SCENARIOS: Final = {
@@ -219,8 +214,8 @@ SCENARIOS: Final = {
         lambda bed: events.cut_second_link(bed, bed.victim, keeps_carrier=True),
         EACH_SERVICE_NIC,
     ),
-    "no-api": _recommended("a node loses power, and no API server is left", _power_cut_without_api_server, EACH_NODE),
-    "leader": _recommended(
+    "no-api": _ours_only("a node loses power, and no API server is left", _power_cut_without_api_server, EACH_NODE),
+    "leader": _ours_only(
         "three control-plane nodes: the leader of kube-controller-manager loses power",
         Testbed.power_cut,
         (*EACH_NODE, "ingress"),
@@ -229,16 +224,15 @@ SCENARIOS: Final = {
     "ingress-leader": _behind_ingress("three control-plane nodes: the announcing leader loses power", role=Role.LEADER),
     "ingress-watched": _behind_ingress("three control-plane nodes: the watched API server's loses power", role=Role.WATCHED),
     "ingress-neither": _behind_ingress("three control-plane nodes: another one loses power", role=Role.NEITHER),
-    "two-nodes": _recommended("one of two nodes loses power", Testbed.power_cut, EACH_NODE[:2], layout="two-nodes"),
+    "two-nodes": _ours_only("one of two nodes loses power", Testbed.power_cut, EACH_NODE[:2], layout="two-nodes"),
     "rollout": Scenario("rolling restart of the speakers", _speaker_rollout, PLANNED),
-    "maintenance": Scenario("a planned move and its return", _maintenance, PLANNED, products=_COMPARED),
+    "maintenance": Scenario("a planned move and its return", _maintenance, PLANNED),
     "node-reboot": Scenario(
         "a node shuts down and boots",
         _node_reboot,
         ("l2-local", "l2-cluster", "ingress"),
         watch_s=45,
         limit_s=120,
-        products=_COMPARED,
     ),
     "server-reboot": _one_server("the only server reboots", _server_reboot),
     "server-power": _one_server(f"the only server has no power for {SERVER_OFF_S} s", _server_power_cut),
@@ -253,8 +247,8 @@ SCENARIOS: Final = {
         _slow_proxy,
         ("l2-local", "ingress", *DIRECT_RETURN),
     ),
-    "reboot-20": _reboot(20, ("default", "recommended", "metallb")),
-    "reboot-135": _reboot(135, ("default", "metallb")),
+    "reboot-20": _reboot(20),
+    "reboot-135": _reboot(135),
     "bgp-update": _routed("behind FRR: rolling update of the Pods", partial(_rolling_update, "graceful-web")),
     "bgp-maintenance": _routed("behind FRR: a node's maintenance and its return", _maintenance),
     "bgp-rollout": _routed("behind FRR: rolling restart of the speakers", _speaker_rollout),

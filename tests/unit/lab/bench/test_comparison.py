@@ -10,7 +10,7 @@ def power_cut(product, failures, *, recovered=True):
 
 
 def test_each_product_runs_once_in_a_round_and_takes_each_place():
-    products = list(comparison.LAYER2.columns)
+    products = list(comparison.BGP.columns)[:4]
     order = [product for _, product in comparison.turns(products, 4)]
     for number in range(4):
         assert set(order[4 * number : 4 * number + 4]) == set(order[number::4]) == set(products)
@@ -28,9 +28,9 @@ def test_bfd_and_direct_server_return_have_separate_lines():
     def routed(product, failures):
         return Result(product, "bgp-power", "routed-local", 1.5, True, None, 0, [0.0] * failures)
 
-    lines = comparison.tables(comparison.BGP, [routed("plain-bfd", 2), routed("recommended", 10)]).splitlines()
-    assert "|  | recommended install | 0.1 | 0 | 0 |" in lines
-    assert "|  | recommended install, direct server return | 0.5 | 0 | 0 |" in lines
+    lines = comparison.tables(comparison.BGP, [routed("plain-bfd", 2), routed("direct-return", 10)]).splitlines()
+    assert "|  | metallb-py, BFD | 0.1 | 0 | 0 |" in lines
+    assert "|  | metallb-py, BFD and direct server return | 0.5 | 0 | 0 |" in lines
 
 
 def test_route_failover_is_beside_metallb_with_the_same_hold_time():
@@ -38,18 +38,16 @@ def test_route_failover_is_beside_metallb_with_the_same_hold_time():
         return Result(product, "bgp-power", "routed-local", 1.5, True, None, 0, [0.0] * failures)
 
     lines = comparison.tables(comparison.BGP, [routed("route-failover", 10), routed("metallb-defaults", 400)]).splitlines()
-    ours = lines.index("|  | recommended install, route failover, default hold time | 0.5 | 0 | 0 |")
+    ours = lines.index("|  | metallb-py, route failover, default hold time | 0.5 | 0 | 0 |")
     assert lines[ours + 1] == "|  | MetalLB, native mode, default hold time | 20 | 0 | 0 |"
 
 
 def test_the_tables_have_medians_ranges_and_the_load_of_each_product():
     results = [*(power_cut("default", failures) for failures in (60, 10, 20)), power_cut("metallb", 5, recovered=False)]
     lines = comparison.tables(comparison.LAYER2, results).splitlines()
-    first = lines.index("| it loses power, `Cluster` | basic install | 1 (0.5 to 3) | 10 | 0 |")
-    assert lines[first + 1] == "|  | recommended install | not run | not run | not run |"
-    assert lines[first + 2] == "|  | recommended install, strict network | not run | not run | not run |"
-    assert lines[first + 3] == "|  | MetalLB | no recovery | 10 | 0 |"
-    assert "| CPU time used | 20 % (10 to 60) | not run | not run | 5 % |" in lines
+    first = lines.index("| it loses power, `Cluster` | metallb-py | 1 (0.5 to 3) | 10 | 0 |")
+    assert lines[first + 1] == "|  | MetalLB | no recovery | 10 | 0 |"
+    assert "| CPU time used | 20 % (10 to 60) | 5 % |" in lines
 
 
 def test_every_row_is_measured():
@@ -67,10 +65,10 @@ def test_each_victim_behind_an_ingress_controller_has_its_own_row():
     results = [victim("leader", 10, 10, 3.4), victim("watched", 20, 0, 6.0)]
     tables = comparison.tables(comparison.LAYER2, results).split("\n\n")
     (ingress,) = [table for table in tables if table.startswith("| the dead node |")]
-    assert ingress.splitlines()[2::4] == [
-        "| leads kube-controller-manager, and announces the IP | basic install | 0.5 | 10 | 3.4 |",
-        "| runs the API server that Traefik watches | basic install | 1 | 0 | 6 |",
-        "| does neither | basic install | not run | not run | not run |",
+    assert ingress.splitlines()[2::2] == [
+        "| leads kube-controller-manager, and announces the IP | metallb-py | 0.5 | 10 | 3.4 |",
+        "| runs the API server that Traefik watches | metallb-py | 1 | 0 | 6 |",
+        "| does neither | metallb-py | not run | not run | not run |",
     ]
 
 

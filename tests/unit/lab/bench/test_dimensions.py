@@ -13,7 +13,7 @@ from tests.support.marks import system
 
 DIMENSIONS = {dimension.name: dimension for dimension in inputs.DIMENSIONS}
 SETUPS = {setup.name: setup for setup in measure.SETUPS}
-STEERING = ["recommended, layer 2", "recommended, BGP"]
+STEERING = ["default, layer 2", "default, BGP"]
 FACTOR = 4
 SMALL = {
     "Services": 60,
@@ -98,7 +98,7 @@ def with_route_failover(nodes, services):
     def calls_so_far():
         return sum(counter() for counter in counters)
 
-    with measure.running(SETUPS["recommended, route failover"], calls_so_far) as run:
+    with measure.running(SETUPS["default, route failover"], calls_so_far) as run:
         run.put(burst)
         run.wait(2 * measure.SETTLE_S)
         state = run.daemon.speaker.steering.steering.forwarding.forwarder.state
@@ -149,7 +149,7 @@ def test_with_route_failover_a_death_costs_each_service_the_same_among_many_node
 
 def test_a_service_over_a_limit_keeps_its_ip_and_gets_an_event():
     (burst,) = DIMENSIONS["ports of 1,000 endpoints"].bursts(11, False)
-    with measure.running(SETUPS["recommended, layer 2"], lambda: 0) as run:
+    with measure.running(SETUPS["default, layer 2"], lambda: 0) as run:
         speaker = run.daemon.speaker
         run.put(burst)
         run.lose_node(burst)
@@ -172,7 +172,7 @@ def test_edits_leave_no_memory_behind(setup):
 
 @system
 def test_a_speaker_reads_many_services_in_several_turns():
-    with counting_calls() as meter, measure.running(SETUPS["default, layer 2"], meter) as run:
+    with counting_calls() as meter, measure.running(SETUPS["basic, layer 2"], meter) as run:
         (burst,) = DIMENSIONS["Services of 100 endpoints"].bursts(600, False)
         turns = run.put(burst)[len(burst) :]
     assert max(turns) < sum(turns) / 4
@@ -180,7 +180,7 @@ def test_a_speaker_reads_many_services_in_several_turns():
 
 def test_the_speakers_of_more_nodes_take_their_part_of_the_ips():
     (burst,) = inputs.more_nodes(services=60).bursts(30, False)
-    with measure.running(SETUPS["default, layer 2"], lambda: 0) as run:
+    with measure.running(SETUPS["basic, layer 2"], lambda: 0) as run:
         run.put(burst)
         run.wait()
         plan = run.daemon.speaker.context.plan

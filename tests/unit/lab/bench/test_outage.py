@@ -11,7 +11,7 @@ from lab.bench.support.outage.measurement import ACCEPTED, IN_PROGRESS, OTHER, R
 from lab.cluster.stacked import Placement
 
 STORED = msgspec.json.decode(
-    b'{"product":"recommended","scenario":"power","target":"l2-elsewhere","load":1.0,"recovered":true,"moved_s":null,'
+    b'{"product":"default","scenario":"power","target":"l2-elsewhere","load":1.0,"recovered":true,"moved_s":null,'
     b'"broken":4,"failed_at":[0.1,0.2],"proxy_mode":"iptables","longest_wait_s":3.4}',
     type=Result,
 )
@@ -25,7 +25,7 @@ def first_row(results: list[Result]) -> dict[str, str]:
 def test_a_result_without_a_udp_twin_claims_no_udp_flows() -> None:
     assert first_row([STORED]) == {
         "lasting fault": "a node loses power; IP on other nodes",
-        "load balancer": "recommended install",
+        "load balancer": "metallb-py",
         "seconds lost": "0.1",
         "connections broken": "4",
         "longest wait (s)": "3.4",
@@ -58,8 +58,8 @@ def test_a_row_shows_each_different_answer_of_what_if() -> None:
 def test_the_chart_shows_the_two_tier_site_if_that_was_measured() -> None:
     power_cut = msgspec.structs.replace(STORED, target="l2-cluster")
     two_tiers = msgspec.structs.replace(STORED, scenario="ingress-leader", target="two-tiers", failed_at=[0.1] * 10)
-    assert "recommended install: 0.1 s lost" in report.chart([power_cut])
-    assert "recommended install: 0.5 s lost" in report.chart([power_cut, two_tiers])
+    assert "metallb-py: 0.1 s lost" in report.chart([power_cut])
+    assert "metallb-py: 0.5 s lost" in report.chart([power_cut, two_tiers])
 
 
 def test_a_break_is_the_dead_nodes_only_if_it_had_accepted_the_connection_or_could_have_had_the_request() -> None:

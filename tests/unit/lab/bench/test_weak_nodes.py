@@ -27,4 +27,4 @@ def test_failures_count_from_the_start_of_the_fault(failing_seconds, expected):
 
 def test_a_failed_run_leaves_the_other_columns():
     lines = table("fault", ["default", "metallb"], {"metallb": {"failovers": "8"}}).splitlines()
-    assert lines == ["| fault | basic install | MetalLB |", "|---|---|---|", "| failovers | not run | 8 |"]
+    assert lines == ["| fault | metallb-py | MetalLB |", "|---|---|---|", "| failovers | not run | 8 |"]
