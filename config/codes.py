@@ -1040,10 +1040,11 @@ _ALL: Final = (
     ),
     Code(
         "LB240",
-        "The platform rules the recommended install out",
+        "The platform rules fast failover out",
         "Fast failover needs Kubernetes 1.30. Where Cilium 1.18 or older replaces kube-proxy, it can end all connections of a "
         "Pod. OpenShift gets only the basic install.",
-        "Use the basic install: set the Helm value recommended.enabled to false.",
+        "With Cilium, set the Helm value recommended.enabled to false. In the other cases, the chart leaves out what cannot "
+        "work. Without Helm, apply manifests/overlays/basic.",
         Symptom.NONE,
     ),
     Code(
@@ -1058,7 +1059,7 @@ _ALL: Final = (
         "A node in a strict network passes on packets to closed ports",
         "kube-proxy has no rule for a packet to a port that no Service has. If the external IP is outside the node's subnets, "
         "the kernel routes the packet to its gateway, with the client's source IP. A provider may disconnect a node for that.",
-        "Add a blackhole rule for the pool on every node, at each boot: docs/how-to/strict-network.md#closed-ports.",
+        "Add a blackhole rule for the pool on every node, at each boot: docs/how-to/least-privilege.md#the-basic-install.",
         Symptom.NONE,
     ),
 )

@@ -91,7 +91,7 @@ class Platform:
 
     @property
     def obstacle(self) -> str:
-        """Why the manual rules the recommended install out here; empty if it does not."""
+        """Why the manual rules fast failover out here; empty if it does not."""
         if self.kubernetes and not self.has_admission_policies:
             return f"fast failover needs Kubernetes 1.30, and the nodes run {_dotted(self.kubernetes)}"
         if self.distribution is Distribution.OPENSHIFT:

@@ -17,7 +17,7 @@ _FAST_PROFILES: Final = frozenset({"subsecond", "ring"})
 _PAGE: Final = "docs/how-to/recommended-install.md"
 _NO_PERMISSIONS: Final = Weakness(
     "fast failover and traffic steering are off",
-    f"Grant the speakers their permissions, as the default install does ({_PAGE}).",
+    "Grant the speakers their default permissions (docs/how-to/least-privilege.md#the-basic-install).",
 )
 _NO_FAILOVER: Final = Weakness("fast failover is off", f"Turn it on, which needs Kubernetes 1.30 ({_PAGE}#fast-failover).")
 _NO_STEERING: Final = Weakness("traffic steering is off", f"Turn it on ({_PAGE}#traffic-steering).")

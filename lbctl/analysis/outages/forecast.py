@@ -102,7 +102,7 @@ class Row:
     ties: dict[Cause, None] = field(default_factory=dict)
     """The causes on any of the nodes that last as long as the worst. Ending only one of them would gain nothing."""
     switched: Row | None = None
-    """On a cluster that runs MetalLB, the same row with the recommended install."""
+    """On a cluster that runs MetalLB, the same row with metallb-py."""
 
     def __post_init__(self) -> None:
         self._add_ties(self.loss)

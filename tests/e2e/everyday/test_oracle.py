@@ -14,14 +14,24 @@ from tests.support.programs import ROOT
 pytestmark = core
 
 
+def limits_in(page: str) -> dict[str, str]:
+    """Return the limit of each name in the comments of a page's tables."""
+    rows = re.findall(r"((?:<!-- [^>]+ -->)+) \| (.+?) \|", (ROOT / "docs" / page).read_text())
+    return {name: limit for names, limit in rows for name in re.findall(r"<!-- (.+?) -->", names)}
+
+
 def test_the_manual_states_each_limit() -> None:
-    page = (ROOT / "docs/explanation/disruptions.md").read_text()
-    stated = re.findall(r"<!-- (.+) --> \| (.+?) \| (.+?) \|", page)
-    expected = []
+    default = {}
+    basic = {}
     for limit in LIMITS:
         cell = "until {:g} s after it ends" if limit.plus_length else "{:g} s"
-        expected.append((limit.name, cell.format(limit.default_s), cell.format(limit.recommended_s)))
-    assert sorted(stated) == sorted(expected)
+        is_only_for_basic = limit.name.endswith("no steering")
+        if not is_only_for_basic:
+            default[limit.name] = cell.format(limit.recommended_s)
+        if is_only_for_basic or limit.basic_s != limit.recommended_s:
+            basic[limit.name] = cell.format(limit.basic_s)
+    assert limits_in("explanation/disruptions.md") == default
+    assert limits_in("how-to/least-privilege.md") == basic
 
 
 def outage(length_s: float) -> Outage:

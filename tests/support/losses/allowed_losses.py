@@ -194,13 +194,13 @@ class Limit:
 
     name: str
     disruptions: Collection[Disruption]
-    default_s: float
+    basic_s: float
     recommended_s: float
     applies: Callable[[Cell], bool] = lambda _: True
     plus_length: bool = False
 
     def seconds(self, cell: Cell, length_s: float) -> float:
-        seconds = self.recommended_s if cell.recommended else self.default_s
+        seconds = self.recommended_s if cell.recommended else self.basic_s
         return seconds + length_s if self.plus_length else seconds
 
 
