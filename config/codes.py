@@ -1054,14 +1054,6 @@ _ALL: Final = (
         "Keep fast failover on, because it still helps (docs/networks/cni.md#without-kube-proxy).",
         Symptom.NONE,
     ),
-    Code(
-        "LB250",
-        "A node in a strict network passes on packets to closed ports",
-        "kube-proxy has no rule for a packet to a port that no Service has. If the external IP is outside the node's subnets, "
-        "the kernel routes the packet to its gateway, with the client's source IP. A provider may disconnect a node for that.",
-        "Add a blackhole rule for the pool on every node, at each boot: docs/how-to/least-privilege.md#the-basic-install.",
-        Symptom.NONE,
-    ),
 )
 
 CODES: Final[Mapping[str, Code]] = {code.number: code for code in _ALL}

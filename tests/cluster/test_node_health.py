@@ -14,7 +14,7 @@ from lab.harness import events
 from lab.waiting import wait_for
 from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve, unbroken_connections
 from tests.cluster.speakers import logs
-from tests.support.marks import long
+from tests.support.marks import long, recommended
 from tests.support.networks.wire import questions
 from tests.support.programs import ROOT
 
@@ -67,6 +67,7 @@ def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Clu
     assert logs(cluster).count("member_dead") == deaths
 
 
+@recommended
 def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Cluster) -> None:
     """One test for both, because the rollout takes most of its time, and only new speakers log their first probes."""
     bird = cluster.start_bird(bfd_ms=1000)
@@ -97,6 +98,7 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
 
 
 @long
+@recommended
 def test_ips_leave_a_node_whose_rules_were_flushed_and_stay_away_until_they_are_back(cluster: Cluster) -> None:
     owner = owner_of(cluster, ip := cluster.external_ip("web"))
     create_service(cluster, "second", "default")
@@ -104,7 +106,7 @@ def test_ips_leave_a_node_whose_rules_were_flushed_and_stay_away_until_they_are_
     try:
         cluster.run(owner, "sh", "-c", "iptables -t nat -F; nft delete table ip kube-proxy", check=False)
         wait_moved(cluster, ip, owner)
-        # The node now routes the probes on to the new owner. An observer that starts afresh must not take that for a pass.
+        # An observer that starts afresh must come to the same verdict.
         observer = cluster.nodes[cluster.nodes.index(owner) - 1]
         events.replace_speaker(cluster, observer)
         cluster.wait_installed()
@@ -134,6 +136,7 @@ def test_an_ip_leaves_a_node_whose_kube_proxy_hangs_while_pods_are_replaced(clus
 
 
 @long
+@recommended
 def test_an_ipv6_address_with_the_local_policy_leaves_a_node_that_stops_forwarding(cluster: Cluster) -> None:
     cluster.apply(DUAL_STACK_POOL)
     (ip,) = create_service(cluster, "ipv6", "dual-stack", ipFamilies=["IPv6"], externalTrafficPolicy="Local")

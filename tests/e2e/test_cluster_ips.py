@@ -116,7 +116,7 @@ def masquerade_all(site: Site) -> Iterator[None]:
 
 
 def has_redirects(site: Site) -> bool:
-    return "inet metallb-py" in site.execute(HERE, "nft", "list tables", check=True).stdout
+    return "inet metallb-py\n" in site.execute(HERE, "nft", "list tables", check=True).stdout
 
 
 def local_dns_cache(site: Site, ip: str) -> socket.socket:

@@ -66,4 +66,3 @@ async def test_an_ip_leaves_a_silent_switch_port_and_then_a_nic_without_carrier(
             nodes.remove(owner)
             owner = await served_by(nodes)
         assert [await stage.settled_owner(f"{NAMESPACE}/{name}") for name in others] == before
-        await until(lambda: any("data_path_probes_pass" in log.read_text() for log in lab.paths.logs.glob("*_speaker.log")))

@@ -22,10 +22,12 @@ from typing import Any
 import pytest
 
 from config.model import IPAddress
+from metallb_py.kernel.host import NftTable
 from metallb_py.kernel.netfilter import conntrack
 from metallb_py.kernel.netfilter.ruleset import Kind
 from metallb_py.kernel.netfilter.table import Table
 from speaker.decide.shares import DIRECT_RETURN
+from speaker.steering import guard_rules
 from tests.interop.steered import FAMILY, inside, name, nft, run
 from tests.support.networks.hosts import namespaces
 from tests.support.simulated_cluster import netfilter, plan
@@ -118,7 +120,11 @@ class KernelSite:
                 self.listeners[listener] = node.name
             listener.listen()
         modelled = netfilter.host_kernel(self.controls.world, self.controls.cluster.switch, node)
-        node.quirks.kernel = dataclasses.replace(modelled, open_table=partial(_NodeTable, self._stack), conntrack=conntrack)
+
+        def open_table(kind: Kind) -> NftTable:
+            return modelled.open_table(kind) if kind is guard_rules.KIND else _NodeTable(self._stack, kind)
+
+        node.quirks.kernel = dataclasses.replace(modelled, open_table=open_table, conntrack=conntrack)
         node.quirks.health_check = lambda _: SERVING
 
     def open(self, host: str, version: int, kind: int) -> socket.socket:

@@ -2,8 +2,7 @@
 
 import asyncio
 import socket
-import subprocess
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -137,28 +136,3 @@ def test_a_bridge_is_blamed_exactly_if_it_drops_packets_for_another_node(for_all
     assert is_refused(1.5 if drops else 120) != drops
     verdicts = routing.bridge_drops(as_lbctl_sees_it("br0"), ["br0"], {ENDPOINT: "n2"})
     assert [(finding.code, is_certain) for finding, is_certain in verdicts] == [("LB133", True)] * drops
-
-
-@pytest.mark.parametrize(
-    ("family", "pool", "gateway"), [("-4", "203.0.113.0/24", CLIENT4), ("-6", "2001:db8:9::/64", CLIENT6)], ids=["IPv4", "IPv6"]
-)
-@pytest.mark.parametrize(
-    ("rule", "is_dropped"),
-    [
-        ("iif eth1 to {pool} blackhole", True),
-        ("iif absent to {pool} blackhole", False),
-        ("not to {pool} blackhole", False),
-        ("to {pool} lookup main", False),
-    ],
-)
-def test_a_pool_counts_as_dropped_exactly_if_the_kernel_drops_its_packets(family, pool, gateway, rule, is_dropped):
-    sysctl(NODE, "ipv4/ip_forward", 1)
-    sysctl(NODE, "ipv6/conf/all/forwarding", 1)
-    plug_in()
-    add_node_ips("eth1")
-    block = ip_network(pool)
-    ip(NODE, f"route add {pool} via {gateway}; rule add {rule.format(pool=pool)}", family)
-    assert (block in as_lbctl_sees_it("eth1").blackholes) == is_dropped
-
-    look_up = ["ip", "-n", NODE, family, "route", "get", str(block[7]), "from", str(gateway), "iif", "eth1"]
-    assert bool(subprocess.run(look_up, capture_output=True, check=False).returncode) == is_dropped

@@ -44,7 +44,7 @@ def port(_rack: None) -> Iterator[int]:
 
 
 def a_probe(address: IPAddress, port: int) -> Syn:
-    group = ProbeGroup("", a_link("eth1", mac=OWN), SOURCES[address], {}, frozenset())
+    group = ProbeGroup("", a_link("eth1", mac=OWN), SOURCES[address], {"client": SOURCES[address] + 1}, frozenset())
     return Syn(group, "client", PROBED, "default/web", address, port)
 
 

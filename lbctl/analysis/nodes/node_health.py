@@ -40,7 +40,10 @@ def problems(node: NodeHealth) -> list[str]:
 
 @lru_cache(maxsize=2)
 def unverified(facts: Facts) -> Mapping[str, str]:
-    """Return why it is unknown whether a node forwards, for each node without a passing probe in some network."""
+    """Return why it is unknown whether a node forwards, for each node without a passing probe in some network.
+
+    A node without traffic steering gets no probes, so none is missing there.
+    """
     paths: dict[str, list[DataPathStatus]] = {}
     for probes in facts.sections(lambda speaker: speaker.probes).values():
         for path in probes.paths:
@@ -52,7 +55,9 @@ def unverified(facts: Facts) -> Mapping[str, str]:
         passing = {path.network for path in own if path.passes}
         if failing := sorted(tested - passing):
             reasons[name] = f"forwarding checks for {', '.join(failing)} get no usable reply"
-        elif not passing:
+        elif guard_problem := _guard_problem(name, facts):
+            reasons[name] = f"it gets no forwarding checks, because its speaker {guard_problem}"
+        elif not passing and guard_problem is not None:
             reasons[name] = "no Service suits forwarding checks yet" if own else "no other speaker reports forwarding checks"
     return reasons
 
@@ -60,7 +65,14 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 @lru_cache(maxsize=2)
 def forwarding(facts: Facts) -> frozenset[str]:
     """Return the nodes without a fault through which the data path probes pass."""
-    return frozenset(name for name, node in health(facts).items() if not node.faults and name not in unverified(facts))
+    faultless = [name for name, node in health(facts).items() if not node.faults and name not in unverified(facts)]
+    return frozenset(name for name in faultless if _guard_problem(name, facts) is not None)
+
+
+def _guard_problem(name: str, facts: Facts) -> str | None:
+    """Return why a node's guard is not loaded, as far as that is known; None if the node has no traffic steering."""
+    probes = facts.speaker(name).probes
+    return "" if probes is None else probes.guard_problem
 
 
 def not_checked(facts: Facts) -> list[str]:

@@ -33,8 +33,9 @@ class Kind(msgspec.Struct, frozen=True):
 class Ruleset(msgspec.Struct, frozen=True):
     """The rules of each chain and the hook of each base chain; the declaration of each set or map, and elements for them.
 
-    Loading replaces the elements of a map, and adds to those of a set. A `constant` map is named after its content, and filled
-    only once. `leases` has the seconds of further sets like the table's own lease, for rules that must stop matching sooner.
+    Loading replaces the elements of a map, and of the sets in `refilled`. It adds to those of other sets. A `constant` map is
+    named after its content, and filled only once. `leases` has the seconds of further sets like the table's own lease, for
+    rules that must stop matching sooner.
     """
 
     chains: Mapping[str, Collection[str]] = {}
@@ -44,6 +45,7 @@ class Ruleset(msgspec.Struct, frozen=True):
     elements: Mapping[str, Iterable[object]] = {}
     constant: Collection[str] = ()
     leases: Mapping[str, int] = {}
+    refilled: Collection[str] = ()
 
 
 class Outline(msgspec.Struct, frozen=True):
@@ -79,7 +81,7 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
     wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
     present = sorted((what, name) for what, name in before.objects if name in wanted[what] or not partial)
     filled = {name for what, name in present if what == "map" and name in ruleset.constant}
-    refilled = ruleset.maps.keys() - filled
+    refilled = (ruleset.maps.keys() - filled).union(ruleset.refilled)
     kept = {("map", name) for name in _unused_maps(before, ruleset)}
     deleted = [(what, name) for what, name in present if name not in wanted[what] and (what, name) not in kept]
 

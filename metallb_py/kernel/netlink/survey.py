@@ -42,13 +42,6 @@ _NF_CALL: Final = {4: (36, "bridge-nf-call-iptables"), 6: (37, "bridge-nf-call-i
 """For each IP version, the option of one bridge and the setting for all."""
 _RT_TABLE_LOCAL: Final = 255
 _RTMSG: Final = struct.Struct("=BBxxBxxB4x")
-# linux/fib_rules.h.
-_RTM_GETRULE: Final = 34
-_FIB_RULE_HEADER: Final = struct.Struct("=BBB4xBI")
-_FRA_DST: Final = 1
-_FR_ACT_BLACKHOLE: Final = 6
-_FIB_RULE_INVERT: Final = 2
-_FIB_RULE_IIF_DETACHED: Final = 8
 _ADDRESS_BYTES: Final[Mapping[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _NO_ROUTE: Final = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
 """The answers for no route, and for an unreachable, a prohibit and a blackhole route."""
@@ -81,7 +74,6 @@ async def read() -> Survey | None:
     try:
         routes = _dump(RTM_GETROUTE, RTMSG_SIZE)
         links = _dump(client.RTM_GETLINK, client.IFINFOMSG.size)
-        rules = _dump(_RTM_GETRULE, _FIB_RULE_HEADER.size)
         if max(len(routes), len(links)) > ENTRIES_MAX:
             return None
         parsed = [_parse_link(link) async for link in _in_turns(links)]
@@ -91,8 +83,7 @@ async def read() -> Survey | None:
     except OSError:
         return None
     described = {names[link.number]: _describe(link, names) async for link in _in_turns(parsed)}
-    blackholes = [str(prefix) async for prefix in _in_turns(_blackholes(rules))]
-    return Survey(routes=interfaces, links=described, blackholes=tuple(blackholes))
+    return Survey(routes=interfaces, links=described)
 
 
 async def _in_turns(entries: Iterable[T]) -> AsyncIterator[T]:
@@ -116,20 +107,6 @@ def _prefixes(routes: list[bytes]) -> Iterator[_Prefix]:
         if family == socket.AF_INET6 and destination.startswith(_IPV6_LINK_LOCAL):
             continue
         yield _Prefix(family, int.from_bytes(destination), 8 * _ADDRESS_BYTES[family] - length)
-
-
-def _blackholes(rules: list[bytes]) -> Iterator[_Prefix]:
-    """Yield the destinations of blackhole rules. One for an interface that does not exist drops nothing."""
-    for rule in rules:
-        family, length, source_length, action, flags = _FIB_RULE_HEADER.unpack_from(rule)
-        if family not in _ADDRESS_BYTES or action != _FR_ACT_BLACKHOLE:
-            continue
-        if source_length or flags & (_FIB_RULE_INVERT | _FIB_RULE_IIF_DETACHED):
-            continue
-        destination = client.read_attributes(rule[_FIB_RULE_HEADER.size :]).get(_FRA_DST, b"")
-        host_bits = 8 * _ADDRESS_BYTES[family] - length
-        first = int.from_bytes(destination) >> host_bits << host_bits  # The kernel keeps a rule's host bits.
-        yield _Prefix(family, first, host_bits)
 
 
 def _look_up_all(prefixes: set[_Prefix], names: Mapping[int, str]) -> Iterator[tuple[str, str]]:

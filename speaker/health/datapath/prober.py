@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
-from functools import partial
 from typing import Final
 
 from config.model import IPAddress, NodeName
@@ -39,14 +38,9 @@ class ProbePace(Enum):
 
 
 class DataPathProber:
-    """Schedules and evaluates this node's data path probes of other nodes.
+    """Schedules and evaluates this node's data path probes of other nodes."""
 
-    `sends_syns` is that of DataPath, and covers traces too: their answer, Time Exceeded, comes from the Service's IP.
-    """
-
-    def __init__(self, *, sends_syns: bool = True) -> None:
-        self._sends_traces = sends_syns
-        self._new_path = partial(DataPath, sends_syns=sends_syns)
+    def __init__(self) -> None:
         self._paths: dict[tuple[str, NodeName], DataPath] = {}
         self._macs: dict[IPAddress, bytes] = {}
         self._groups: Mapping[str, ProbeGroup] = {}
@@ -80,7 +74,7 @@ class DataPathProber:
         observed = [(scope, node) for scope, group in groups.items() for node in group.successors(both=is_broken)]
         for scope, node in observed:
             if (scope, node) not in self._paths:
-                self._paths[scope, node] = self._new_path(node)
+                self._paths[scope, node] = DataPath(node)
         effects: list[Effect] = []
         self.pace = ProbePace.ROUTINE if self._is_regular_round else ProbePace.RESTING
         for (scope, node), path in list(self._paths.items()):
@@ -103,7 +97,7 @@ class DataPathProber:
                 path.skip_round()
             else:
                 del self._paths[scope, node]
-        if self._is_regular_round and self._sends_traces:
+        if self._is_regular_round:
             effects += self._traces.traces(world, groups.values(), self._macs)
         self._loss.sent(effects)
         return effects
@@ -126,7 +120,7 @@ class DataPathProber:
             if key in self._paths:
                 self._paths[key].vouched(message.fault.check)
         elif group is not None and message.node in group.peers:
-            path = self._paths.setdefault(key, self._new_path(message.node))
+            path = self._paths.setdefault(key, DataPath(message.node))
             path.requested(sender, message, group)
 
     def accepts(self, sender: NodeName, message: ProbeFailed, world: World) -> bool:
@@ -143,5 +137,5 @@ class DataPathProber:
             return True
         if not serves(sender, service):
             return False
-        path = self._paths.setdefault((message.fault.network, sender), self._new_path(sender))
+        path = self._paths.setdefault((message.fault.network, sender), DataPath(sender))
         return path.cross_check(message)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from config.model import InterfaceAddress, IPAddress, NodeName
 from config.networks import Network
 from speaker.decide import election
-from speaker.decide.health import OFF_LINK, Check, Fault, NodeHealth, parse_network
+from speaker.decide.health import OFF_LINK, Check, Fault, NodeHealth, guard_id, parse_network
 from speaker.decide.penalties import has_pool
 from speaker.decide.world import Link, Service, TrafficPolicy, World
 from speaker.health.boot import STARTING
@@ -35,6 +35,8 @@ class ProbeGroup:
     """The MAC addresses that peers have published. If several interfaces answer ARP, that one is probed."""
     starting: frozenset[NodeName] = frozenset()
     """The peers that wait to hear that a probe has passed: see ../boot.py."""
+    unguarded: frozenset[NodeName] = frozenset()
+    """The peers that get no SYN and no trace, because they might route it on, or answer from an IP that is not theirs."""
 
     def successors(self, *, both: bool = False) -> Iterator[NodeName]:
         """Yield the nodes that this one must probe: the next in order, and possibly the one after it.
@@ -51,7 +53,7 @@ class ProbeGroup:
         third_nodes = (node for node in self.peers if node != suspect)
         suitable = (node for node in third_nodes if node not in self.faulty)
         if service is not None:
-            suitable = (node for node in suitable if serves(node, service))
+            suitable = (node for node in suitable if serves(node, service) and node not in self.unguarded)
         return list(islice(suitable, 2))
 
     def address_of(self, service: Service) -> IPAddress | None:
@@ -114,10 +116,12 @@ def groups(world: World, own: Mapping[InterfaceAddress, Link]) -> Mapping[str, P
     place = candidates.index(world.me)
     ring = candidates[place + 1 :] + candidates[:place]
     others = {node: cluster.health[node] for node in ring}
+    needed_guard = guard_id(cluster.config)
+    unguarded = frozenset(node for node, health in others.items() if health.guard != needed_guard)
     group_by_scope: dict[str, ProbeGroup] = {}
     for scope, address in scopes(world, own).items():
         if own[address].carrier:
-            group_by_scope[scope] = _group(scope, address, own, others)
+            group_by_scope[scope] = replace(_group(scope, address, own, others), unguarded=unguarded)
     return group_by_scope
 
 

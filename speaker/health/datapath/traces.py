@@ -20,9 +20,10 @@ from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
 
-from config.model import IPAddress, NodeName, ServiceKey
+from config.model import IPAddress, ServiceKey
 from metallb_py.kernel.packets.trace import TCP, UDP
 from speaker.decide import election
+from speaker.decide.health import NO_GUARD, NodeHealth
 from speaker.decide.world import Service, World
 from speaker.health.datapath.path import SCAN
 from speaker.health.datapath.probes import Trace, Watched
@@ -47,12 +48,6 @@ class Reach(Enum):
     """The node announces nothing, or has no other node to steer to."""
 
 
-def has_steering(node: NodeName, world: World) -> bool:
-    """Return whether a node's speaker has traffic steering turned on, whether or not it works."""
-    health = world.cluster.health.get(node)
-    return health is not None and health.evidence is not None
-
-
 class TraceSender:
     """Builds the test packets by which other nodes see whether traffic reaches nftables, rotating through the Services."""
 
@@ -62,10 +57,11 @@ class TraceSender:
         """The last Service of each scope that has one."""
 
     def traces(self, world: World, groups: Collection[ProbeGroup], macs: Mapping[IPAddress, bytes]) -> Iterator[Trace]:
-        """Yield an nftables test packet for each node that this speaker probes and that has traffic steering turned on."""
+        """Yield an nftables test packet for each node that this speaker probes and that has a guard."""
+        expects_traces = world.cluster.health.get(world.me, NodeHealth()).guard != NO_GUARD
         for group in groups:
-            steering = [group.peers[node] for node in group.successors() if has_steering(node, world)]
-            if not steering and not has_steering(world.me, world):
+            guarded = [group.peers[node] for node in group.successors() if node not in group.unguarded]
+            if not guarded and not expects_traces:
                 continue
             last_key = self._chosen.pop(group.scope, None)
             last_service = None if last_key is None else world.services.get(last_key)
@@ -74,7 +70,7 @@ class TraceSender:
             if service is None or frontend is None:
                 continue
             self._chosen[group.scope] = service.key
-            yield from (Trace(group, macs[address], *frontend) for address in steering if address in macs)
+            yield from (Trace(group, macs[address], *frontend) for address in guarded if address in macs)
 
     def is_traced(self, group: ProbeGroup) -> bool:
         """Return whether these nodes should be sending nftables test packets here.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Collection, Iterable
 from functools import partial
 from ipaddress import ip_interface, ip_network
@@ -22,6 +23,7 @@ from speaker.decide.world import Link
 from speaker.forwarding.rules.connection_sets import SHORT_IDLE_S
 from speaker.layer2.host.link_reader import LinkListener
 from speaker.restart import answer_rules
+from speaker.steering import guard_rules
 from tests.support.simulated_cluster.kernel_answers import AnswerTable
 from tests.support.simulated_cluster.nftables import Table
 from tests.support.simulated_cluster.node import Node
@@ -52,7 +54,9 @@ def host_kernel(world: World, switch: Switch, node: Node) -> HostKernel:
     )
 
 
-def _open_table(world: World, switch: Switch, node: Node, kind: Kind) -> Nft | AnswerTable:
+def _open_table(world: World, switch: Switch, node: Node, kind: Kind) -> Nft | AnswerTable | GuardNft:
+    if kind == guard_rules.KIND:
+        return GuardNft(world, node)
     if kind == answer_rules.KIND:
         return AnswerTable(world, switch, node, partial(_run_program, world, node, "nft", kind.name))
     return Nft(world, node, kind)
@@ -189,6 +193,43 @@ class Nft:
 
     async def _run_nft(self) -> None:
         await _run_program(self._world, self._node, "nft", self._kind.family)
+        if self._node.quirks.nft_fails:
+            raise OSError("cannot run nft")
+
+
+class GuardNft:
+    """The NftTable of the guard, of which only the lease is modelled. tests/interop/test_guard.py runs its rules."""
+
+    def __init__(self, world: World, node: Node) -> None:
+        self.loaded = False
+        self._world = world
+        self._node = node
+
+    async def check(self, _rules: Ruleset) -> None:
+        await self._run_nft()
+
+    async def load(self, rules: Ruleset) -> None:
+        await self._run_nft()
+        self.loaded = bool(rules.chains)
+        self._node.guarded_until = self._world.now + guard_rules.KIND.lease_s if self.loaded else -math.inf
+
+    def renew(self) -> bool:
+        has_table = self._node.guarded_until > -math.inf
+        if self.loaded and has_table:
+            self._node.guarded_until = self._world.now + guard_rules.KIND.lease_s
+        return has_table or not self.loaded
+
+    async def add(self, _name: str, elements: Collection[IPAddress]) -> None:
+        if elements:
+            await self._run_nft()
+
+    discard = add
+
+    def close(self) -> None:
+        self.loaded = False
+
+    async def _run_nft(self) -> None:
+        await _run_program(self._world, self._node, "nft", "guard")
         if self._node.quirks.nft_fails:
             raise OSError("cannot run nft")
 

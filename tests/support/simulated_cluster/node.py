@@ -88,6 +88,8 @@ class Node(Host):
         self.gateways = (FIRST.address("r1", 4), FIRST.address("r1", 6))
         self.tables: dict[str, Table] = {}
         """The speaker's nftables tables, by family."""
+        self.guarded_until = -math.inf
+        """When the lease of the guard's table ends."""
         self.conntrack: dict[Packet, Tracked] = {}
         self.conntrack_dumps = 0
         self.kernel_answers: KernelAnswers | None = None
@@ -161,6 +163,7 @@ class Node(Host):
             process.kill()
         self._processes.clear()
         self.tables.clear()
+        self.guarded_until = -math.inf
         self.trace_watchers.clear()
         self.kernel_answers = None
         self.conntrack.clear()

@@ -28,6 +28,14 @@ def test_only_a_node_with_an_endpoint_is_a_control_for_a_local_service():
     assert group.controls("b", service) == ["e"]
 
 
+def test_a_guard_counts_only_if_it_covers_the_same_pools():
+    world = with_health(a_world())
+    assert not groups(world, {OWN: LINK})[SUBNET].unguarded
+    config = a_config(pools=(a_pool(), a_pool("new", "203.0.113.0", "203.0.113.9")))
+    with_new_pool = replace(world, cluster=replace(world.cluster, config=config))
+    assert groups(with_new_pool, {OWN: LINK})[SUBNET].unguarded == {"b", "c"}
+
+
 def test_a_dual_stack_node_probes_a_routed_pool_over_the_subnet_of_its_node_ip():
     config = a_config(pools=(a_pool(first="203.0.113.0", last="203.0.113.9"),))
     world = a_world(config=config, node={"a": Node("a", addresses=(OWN.ip, OWN_V6.ip))})

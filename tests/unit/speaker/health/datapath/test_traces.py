@@ -8,8 +8,6 @@ from msgspec.structs import replace
 from metallb_py.kernel.packets import ip, trace
 from metallb_py.kernel.packets.syn import Flow
 from metallb_py.kernel.packets.trace import TCP, UDP, Sighting
-from speaker.decide.evidence import Evidence
-from speaker.decide.health import NodeHealth
 from speaker.health.datapath.path import SCAN
 from speaker.health.datapath.probes import Watched
 from speaker.health.datapath.targets import groups
@@ -17,7 +15,6 @@ from speaker.health.datapath.traces import REMEMBERED, Reach, TraceResults, Trac
 from tests.support.builders_speaker import a_link, a_service, a_world
 from tests.unit.speaker.health.builders import LINK, address_of, with_health
 
-STEERS = NodeHealth(addresses=(address_of("b"),), evidence=Evidence())
 MACS = {address_of("b").ip: b"b"}
 VIP = ip_address("192.0.2.100")
 INTACT = Sighting(address_of("b").ip, VIP, translated=False)
@@ -31,9 +28,9 @@ def service(name, address="192.0.2.100", **ports):
     return replace(a_service(), key=f"default/{name}", addresses=(ip_address(address),), **ports)
 
 
-def sent(*services, receiver=STEERS, rounds=3):
+def sent(*services, unguarded="", rounds=3):
     """Return the protocol and port of each trace."""
-    world = with_health(a_world("a b", *services, me="a"), b=receiver)
+    world = with_health(a_world("a b", *services, me="a"), unguarded=unguarded)
     own_groups = groups(world, {address_of("a"): LINK}).values()
     sender = TraceSender()
     return [(probe.protocol, probe.port) for _ in range(rounds) for probe in sender.traces(world, own_groups, MACS)]
@@ -62,15 +59,15 @@ def test_traces_are_expected_only_while_the_subnet_has_a_service():
     sender = TraceSender()
     expected = []
     for services in ([], [service("web", probe_port=80)], [service("routed", "198.51.100.1", probe_port=80)]):
-        world = with_health(a_world("a b", *services, me="a"), b=STEERS)
+        world = with_health(a_world("a b", *services, me="a"))
         (group,) = groups(world, {address_of("a"): LINK}).values()
         list(sender.traces(world, [group], {}))
         expected.append(sender.is_traced(group))
     assert expected == [False, True, False]
 
 
-def test_a_node_without_steering_gets_no_trace():
-    assert sent(service("web", probe_port=80), receiver=replace(STEERS, evidence=None)) == []
+def test_a_node_without_a_guard_gets_no_trace():
+    assert sent(service("web", probe_port=80), unguarded="b") == []
 
 
 def reach_after(*rounds, nodes="a b", links=(LINK,)):
