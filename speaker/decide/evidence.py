@@ -1,4 +1,4 @@
-"""What a speaker tells the others about its steering probes (speaker/forwarding/probe/), and about its conntrack table.
+"""What a speaker tells the others about its tunnel (speaker/forwarding/tunnel/), its links and its conntrack table.
 
 Interface names differ between nodes, so a link is known by the address ranges of the pools that are announced on it.
 """
@@ -21,26 +21,18 @@ EVERY_RANGE: Final = 0
 
 
 class Evidence(msgspec.Struct, frozen=True, array_like=True):
-    """What a node publishes about its ability to forward client packets to other nodes, as tested by steering probes.
+    """What a node publishes about its ability to serve forwarded packets."""
 
-    `unproven` are the pool ranges on whose links the probes have failed or not passed yet. On the links of the `unnumbered`
-    ranges it has found peers although it has no address. `unrouted` are the IP versions in which it cannot reply to a
-    client behind a router.
-    """
-
-    unproven: tuple[int, ...] = ()
+    has_tunnel: bool = False
+    """Whether it has set up its end, and so should answer tests."""
     unnumbered: tuple[int, ...] = ()
+    """The pool ranges that arrive on a link where it has no address."""
     unrouted: tuple[int, ...] = ()
-    proven: tuple[int, ...] = ()
-    """The subnet_id() of each subnet on a link to a BGP router whose probe has passed."""
-    loaded: tuple[int, ...] = ()
-    """Those of `proven` for which the node has since loaded its rules. Only then may it get a share."""
+    """The IP versions in which it cannot reply to a client behind a router."""
     unplugged: tuple[int, ...] = ()
-    """Those of `proven` whose link is dead, although memberlist's link works."""
+    """The subnet_id() of the subnets on its links without carrier."""
     conntrack_full: bool = False
     """Whether that explains the node's NotForwarding. It then drops new connections, but still serves the open ones."""
-    forwarding_off: bool = False
-    """Whether the node answers no steering probes. Only 0.13 says so, in a strict network; later ones publish no evidence."""
 
     def is_unplugged(self, subnets: Iterable[Network]) -> bool:
         """Return whether the node's link in one of these subnets is dead."""

@@ -29,6 +29,7 @@ _CNI: Final = re.compile(
     | kube-bridge | kube-dummy-if                       # kube-router
     | weave | datapath | vxlan-6784
     | vx-submariner
+    | metallb-py0                                       # Our own tunnel
     | (eni|azv|gke)[0-9a-f]{11}                         # Pods of the cloud providers' plugins
     """,
     re.VERBOSE,

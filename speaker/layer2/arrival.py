@@ -37,7 +37,7 @@ def announcing_links(pool: Pool | None, world: World) -> list[Link]:
 
 def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
     """Return those of these interfaces on which packets for an IP are expected."""
-    usable = [link for link in links if _is_usable(link)]
+    usable = [link for link in links if is_usable(link)]
     in_subnet = tuple(link for link in usable if link.has_neighbor(address))
     if in_subnet:
         return in_subnet
@@ -50,7 +50,8 @@ def links_for(address: IPAddress, links: Iterable[Link]) -> tuple[Link, ...]:
     return (*numbered, *unnumbered[:UNNUMBERED_MAX])
 
 
-def _is_usable(link: Link) -> bool:
+def is_usable(link: Link) -> bool:
+    """Return whether an interface can carry external IPs, and be named in a rule."""
     return interfaces.unusable_reason(link) is None and is_valid_in_nftables(link.name)
 
 

@@ -237,7 +237,7 @@ class Cluster:
             reports = [status["steering"] for status in self.statuses()]
             assert [report["problem"] or report["untested"] or report["presumed"] for report in reports] == [""] * 3
 
-        eventually(is_proven, "the steering tests to pass")
+        eventually(is_proven, "the tunnel to work")
 
     def wait_for_data_path_probes(self):
         def pass_through_n1():

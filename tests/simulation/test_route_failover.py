@@ -14,7 +14,6 @@ from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH
 from speaker.decide.backlog import SERVICES_PER_BATCH
 from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
 from speaker.decide.shares import DIRECT_RETURN
-from speaker.forwarding.probe.frames import ProbeStep
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.reconcile import ROUTES_WAIT_S
 from tests.support.losses import objects
@@ -23,7 +22,6 @@ from tests.support.simulated_cluster import plan, programs, story
 from tests.support.simulated_cluster.control_plane import SERVICES
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls, speaker_on
-from tests.support.simulated_cluster.scripts.probe_filter import ProbeFilter
 from tests.support.simulated_cluster.story import Ip, Layout
 
 LOCAL = Ip(host=70, mode="bgp", policy="Local", workloads=("dns",))
@@ -322,7 +320,7 @@ def test_a_pause_changes_no_route_while_a_service_declines_the_second_hop():
 
 def test_a_pause_changes_no_route_while_a_node_that_advertises_does_not_forward():
     async def script(site):
-        ProbeFilter(site).dropped["n3", plan.FIRST] = set(ProbeStep)
+        site.node("n3").quirks.blocks_tunnel = True
         await restart_with(site, "n3", ())
         await asyncio.sleep(30)
         assert speaker_on(site.node("n2")).report().direct_server_return.shares

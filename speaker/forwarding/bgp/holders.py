@@ -9,8 +9,7 @@ A *preference* leaves out the nodes that are worse than the best one, so some al
     prefer a session with the router    a b        c has none; if no node had one, all three would remain
     require loaded forwarding rules     a          b's speaker is starting
 
-All that is known of a node comes from its `health`, which its speaker publishes through memberlist. Part of it is the
-`evidence` from its steering probes.
+All that is known of a node comes from its `health`, which its speaker publishes through memberlist.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ from config.model import IPAddress, NodeName
 from speaker.bgp.advertising import eligibility
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Steers, peer_id
-from speaker.decide.shares import NO_RETURN_ROUTE, NOT_PROVEN
+from speaker.decide.shares import NO_RETURN_ROUTE
 from speaker.decide.world import TrafficPolicy
 from speaker.forwarding.bgp.inputs import ShareInputs
 
 _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 ELSEWHERE: Final = "it is on another segment"
 _DOES_NOT_STEER: Final = "its speaker does not steer"
-KEEPS_PACKETS: Final = frozenset({ELSEWHERE, _DOES_NOT_STEER, NOT_PROVEN})
+KEEPS_PACKETS: Final = frozenset({ELSEWHERE, _DOES_NOT_STEER})
 """The reasons for leaving a node out which mean that it does not pass packets on to the holders."""
 
 
@@ -68,7 +67,7 @@ def choose_holders(
     _prefer_full_service(candidates, inputs)
     _require_return_route(candidates, address, inputs)
     # This comes so late because a broken node that can forward would otherwise beat a healthy one that cannot.
-    _require_forwarding(candidates, address, inputs)
+    _require_forwarding(candidates, inputs)
     candidates.prefer(lambda node: _preempt_rank(node, inputs), "it is in its preempt delay")
     return candidates.nodes, candidates.left_out
 
@@ -96,7 +95,7 @@ def _prefer_working_nodes(candidates: _Candidates, address: IPAddress, inputs: S
     def dead_links(node: NodeName) -> int:
         return sum(_evidence(node, inputs).is_unplugged(link.subnets) for link in inputs.links)
 
-    candidates.prefer(dead_links, "its interface to a router has no carrier, or passes nothing")
+    candidates.prefer(dead_links, "its interface to a router has no carrier")
     candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: inputs.cluster.health[node].penalty(address), "it is unhealthy")
 
@@ -120,12 +119,11 @@ def _require_return_route(candidates: _Candidates, address: IPAddress, inputs: S
         candidates.require(lambda node: node not in without_route, NO_RETURN_ROUTE)
 
 
-def _require_forwarding(candidates: _Candidates, address: IPAddress, inputs: ShareInputs) -> None:
-    """Keep the nodes that have loaded their forwarding rules, after a steering probe has passed on each link."""
+def _require_forwarding(candidates: _Candidates, inputs: ShareInputs) -> None:
+    """Keep the nodes that have loaded their forwarding rules, and whose tunnel works."""
     health = inputs.cluster.health
     candidates.require(lambda node: health[node].steers is not Steers.NO, _DOES_NOT_STEER)
     candidates.require(lambda node: health[node].steers is Steers.READY, "its speaker is starting")
-    candidates.require(lambda node: inputs.is_covered_by(_evidence(node, inputs).loaded, address.version), NOT_PROVEN)
 
 
 def _evidence(node: NodeName, inputs: ShareInputs) -> Evidence:

@@ -1,7 +1,7 @@
 """Gathers what is needed to divide a BGP IP's connections among the nodes, and tells which nodes are on this one's segment.
 
-This node's *segment* consists of its links to the IP's routers. A forwarded packet leaves on the link on which it came, so a
-node that is to get it must be on each of them. Example: the routers are on eth1 and eth2. Node b has an address in both
+This node's *segment* consists of its links to the IP's routers. A node that serves a forwarded packet replies directly, so it
+must be on each of them. Example: the routers are on eth1 and eth2. Node b has an address in both
 subnets, and is on the segment. Node c has one only in the subnet of eth1, and is not.
 """
 
@@ -15,7 +15,6 @@ from config.eligibility import selecting
 from config.model import NodeName, PoolName
 from config.networks import Network
 from speaker.bgp.advertising.sharing import with_shared_endpoints
-from speaker.decide.evidence import subnet_id
 from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Link, Service, TrafficPolicy, World
 from speaker.forwarding.bgp import segment
@@ -43,11 +42,6 @@ class ShareInputs(msgspec.Struct, frozen=True):
         """Return whether a node has published an address on each of `links`."""
         health = self.cluster.health[node]
         return all(any(map(health.address_in, subnets)) for subnets in self.subnets_by_link(version))
-
-    def is_covered_by(self, subnet_ids: tuple[int, ...], version: int) -> bool:
-        """Return whether a list of subnet hashes from a node's health report includes a subnet of each of `links`."""
-        published = set(subnet_ids)
-        return all(published.intersection(map(subnet_id, subnets)) for subnets in self.subnets_by_link(version))
 
 
 def inputs_of(group: Group, world: World, pool: PoolName) -> ShareInputs:

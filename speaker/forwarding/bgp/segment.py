@@ -1,8 +1,8 @@
 """Finds the interfaces on which BGP routers deliver a pool's packets to this node. No I/O.
 
 Example: a pool is advertised to the BGPPeer 10.0.0.1, which is in the subnet of eth1. Its packets then arrive on eth1, and the
-nodes on that subnet are this node's *segment*. Direct server return forwards packets only within a segment, because it
-addresses them by MAC address, which cannot cross a router.
+nodes on that subnet are this node's *segment*. Direct server return divides connections only within a segment, whose
+nodes reply to clients the same way.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from functools import lru_cache
 from config.model import Config, IPAddress, Peer, PoolName
 from config.networks import Network
 from config.selectors import selects
-from speaker.decide import interfaces
 from speaker.decide.world import Cluster, Link, Node, World
 from speaker.layer2 import arrival
 
@@ -52,7 +51,7 @@ def router_links(pool: PoolName, world: World) -> list[Link]:
     # A node that has just lost its BGPPeers may still have connections, so it stays in its segment.
     for peer in own_peers or peers:
         links.update(_links_to(peer, node, world.links))
-    return [link for link in world.links if link in links and _can_forward(link)]
+    return [link for link in world.links if link in links and arrival.is_usable(link)]
 
 
 def _peers_of_pool(pool: PoolName, config: Config) -> list[Peer]:
@@ -80,7 +79,3 @@ def _links_to(peer: Peer, node: Node, links: tuple[Link, ...]) -> list[Link]:
     with_gateway = [link for link in links if link.gateways]
     with_node_address = [link for link in links if any(map(link.has_neighbor, node.addresses))]
     return adjacent or with_gateway or with_node_address
-
-
-def _can_forward(link: Link) -> bool:
-    return interfaces.unusable_reason(link) is None and arrival.is_valid_in_nftables(link.name)

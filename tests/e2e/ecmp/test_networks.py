@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.ecmp import network
-from tests.e2e.ecmp.site import OWN_IPS, EcmpSite
+from tests.e2e.ecmp.site import ALL, OWN_IPS, EcmpSite
 from tests.support.labs import Lab, running_lab
 from tests.support.marks import long
 
@@ -20,14 +20,14 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-def test_a_source_ip_filter_is_no_worse(lab: Lab) -> None:
+def test_nodes_share_behind_a_source_ip_filter(lab: Lab) -> None:
     site = EcmpSite(lab.paths, OWN_IPS)
     with network.source_ip_filter(site):
         site.build()
         site.annotate(site.annotated, on=False)
         with site.measure("annotation added behind a source IP filter") as losses:
             site.annotate(site.annotated, on=True)
-            site.wait_for_explanation("no steering test has shown")
+            site.wait_for_shares(ALL)
         losses.assert_on_is_no_worse()
 
         with site.measure("speaker restart behind a source IP filter") as losses:

@@ -89,9 +89,7 @@ def test_the_switches_render_the_components(tmp_path: Path) -> None:
         ("--api-versions=security.openshift.io/v1", BASIC),
     ],
 )
-def test_a_declined_or_impossible_feature_gets_no_permission(
-    tmp_path: Path, flags: str, components: list[str]
-) -> None:
+def test_a_declined_or_impossible_feature_gets_no_permission(tmp_path: Path, flags: str, components: list[str]) -> None:
     chart = template("prometheus: {scrapeAnnotations: true}", *flags.split())
     assert comparable(objects(chart)) == comparable(with_components(tmp_path, *components))
 
@@ -309,9 +307,7 @@ def test_metallb_naming_gives_its_names_and_selectors(release: str, values: str,
 
 def test_the_values_of_a_release_without_a_marking_scope_do_not_widen_it(tmp_path: Path) -> None:
     chart = shutil.copytree(CHART, tmp_path / "chart")
-    (chart / "values.yaml").write_text(
-        "{recommended: {enabled: false}, fastFailover: {enabled: true}}"
-    )  # As --reuse-values.
+    (chart / "values.yaml").write_text("{recommended: {enabled: false}, fastFailover: {enabled: true}}")  # As --reuse-values.
     assert re.findall("--fast-failover.*|all-services", template(chart=chart)) == ["--fast-failover"]
 
 

@@ -2,10 +2,15 @@
 
 import asyncio
 import math
+from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
+from config.model import AddressRange
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
+from speaker.decide.world import Link, Node
+from speaker.forwarding.model.tunnel import DEVICE, mac_of
+from speaker.forwarding.tunnel import layout as tunnel_layout
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.invariants import READING_S
 from tests.support.simulated_cluster.nftables import CLIENT_TTL, Table
@@ -14,25 +19,39 @@ from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.stage import Stage
 from tests.support.simulated_cluster.story import Ip, Layout
+from tests.support.simulated_cluster.tunnel import End
 
 ONLY_ON_N1 = Ip(host=70, mode="layer2", policy="Local", workloads=("mail",))
 LASTING = Kind("netdev", port=0, lease_s=math.inf, hook="")
 SYN = "tcp flags & (syn | ack) == syn"
 RECORD = "update @open { jhash ip saddr . ip daddr . th sport . th dport mod 1 seed 6 }"
+LOWER_TTL = [*(f"ip ttl {old} ip ttl set {old - 1} return" for old in range(CLIENT_TTL, 1, -1)), "drop"]
 
 
 def load(stage, name: str, *rules: str) -> Table:
     """Give a node rules for all packets. No IP moves, so its speaker has none of its own."""
     table = Table(LASTING, stage.world, stage.world.chance("numgen"))
     hook = f'type filter hook ingress device "{FIRST.interface}" priority 0'
-    table.commit(Ruleset({"all": list(rules)}, {"all": hook}, {"open": "timeout 60s"}), partial=False)
+    hooks = {"link": hook, "tunnel": hook.replace(FIRST.interface, DEVICE)}
+    table.commit(
+        Ruleset({**dict.fromkeys(hooks, rules), "lower-ttl": LOWER_TTL}, hooks, {"open": "timeout 60s"}), partial=False
+    )
     stage.cluster.nodes[name].tables["netdev"] = table
     stage.world.changed()
     return table
 
 
-def pass_to(name: str) -> str:
-    return f'fwd ip to {FIRST.address(name, 4)} device "{FIRST.interface}"'
+def pass_to(stage, name: str) -> str:
+    """Give all nodes a tunnel, which the basic install lacks, and return the rule that sends a packet to one."""
+    nodes = stage.cluster.nodes
+    macs = {name: mac_of(Node(name)) for name in nodes}
+    peers = {mac: FIRST.address(name, 4) for name, mac in macs.items()}
+    link = Link(2, FIRST.interface)
+    everything = [(AddressRange(kind(0), kind(2**bits - 1)), link) for kind, bits in ((IPv4Address, 32), (IPv6Address, 128))]
+    for node in nodes.values():
+        node.tunnel = End(tunnel_layout.Layout(4, macs[node.name], peers, everything), expires_at=math.inf)
+    mac = macs[name]
+    return f'jump lower-ttl ether daddr set {mac.hex(":")} fwd to "{DEVICE}"'
 
 
 def send_to_n2(stage, *rules: str) -> None:
@@ -42,7 +61,7 @@ def send_to_n2(stage, *rules: str) -> None:
 
 
 def dead_end(stage):
-    send_to_n2(stage, pass_to("n3"))
+    send_to_n2(stage, pass_to(stage, "n3"))
 
 
 def drop(stage):
@@ -50,7 +69,7 @@ def drop(stage):
 
 
 def pass_own(stage):
-    load(stage, "n1", pass_to("n2"))
+    load(stage, "n1", pass_to(stage, "n2"))
 
 
 def record_only_new(stage):
@@ -58,8 +77,8 @@ def record_only_new(stage):
 
 
 def record_only_new_in_a_ring(stage):
-    load(stage, "n1", f"{SYN} {RECORD}", f"ip ttl {CLIENT_TTL} {pass_to('n2')}")
-    load(stage, "n2", pass_to("n1"))
+    load(stage, "n1", f"{SYN} {RECORD}", f"ip ttl {CLIENT_TTL} {pass_to(stage, 'n2')}")
+    load(stage, "n2", pass_to(stage, "n1"))
 
 
 def record_own_client(stage):
@@ -72,12 +91,12 @@ def turn_away(stage):
     node = stage.cluster.nodes["n1"]
     node.quirks.holds_speaker = True
     node.speaker.kill()
-    load(stage, "n1", f"{SYN} {pass_to('n2')}")
+    load(stage, "n1", f"{SYN} {pass_to(stage, 'n2')}")
 
 
 def detour(stage):
     load(stage, "n1", RECORD)
-    send_to_n2(stage, pass_to("n1"))
+    send_to_n2(stage, pass_to(stage, "n1"))
 
 
 def next_hop_dies(stage):

@@ -13,7 +13,7 @@ from speaker import settings as speaker_settings
 from speaker.edges import Edges
 from speaker.health.proxy_client import ProxyClient
 from speaker.run import Speaker
-from tests.support.simulated_cluster import netfilter, sockets
+from tests.support.simulated_cluster import netfilter, sockets, tunnel
 from tests.support.simulated_cluster.api import ApiServer
 from tests.support.simulated_cluster.gossip import Gossip, GossipSockets
 from tests.support.simulated_cluster.plan import FIRST, PRE_STOP_S
@@ -86,7 +86,7 @@ class SpeakerContainer:
             packet_socket=partial(sockets.NeighborSocket, place),
             request_tap=sockets.EmptyTap,
             data_path_probes=partial(sockets.DataPathProbes, place),
-            steering_probes=partial(sockets.SteeringPort, place),
+            tunnel=partial(tunnel.Device, place),
             host_probes=partial(sockets.HostPings, place),
             ping_pod=partial(sockets.PodPing, place),
             ping_bridge=partial(sockets.BridgePing, place),

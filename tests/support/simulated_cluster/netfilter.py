@@ -87,8 +87,6 @@ def _read_sysctl(node: Node, setting: Path) -> int:
         return node.quirks.conntrack_entries
     if setting.name == "nf_conntrack_max":
         return CONNTRACK_MAX
-    if setting.name == "arp_ignore":
-        return int(setting.parent.name == node.quirks.ignores_arp_on)
     return int("forwarding" in setting.name)
 
 

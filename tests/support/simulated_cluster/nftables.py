@@ -54,7 +54,7 @@ class Packet:
 
 
 class Verdict(NamedTuple):
-    """`to` is the neighbor for `fwd`, by IP or MAC address, and the Pod's IP for `dnat`."""
+    """`to` is the end of the tunnel for `fwd`, and the Pod's IP for `dnat`."""
 
     action: str
     to: IPAddress | bytes | None = None
@@ -318,7 +318,7 @@ def _counter() -> Step:
     return count
 
 
-@_expression(r"meta mark set meta mark \| 0x4000|ether saddr set \S+")
+@_expression(r"meta mark set meta mark \| 0x4000")
 def _without_effect_here() -> Step:
     return lambda *_: None
 
@@ -401,17 +401,6 @@ def _jump(chain: str) -> Step:
 @_expression(r'fwd to "\S+"')
 def _forward_frame() -> Step:
     return lambda packet, _: Verdict("fwd", packet.mac)
-
-
-@_expression(r'fwd ip6? to (\S+) device "\S+"')
-def _forward_to_neighbor(text: str) -> Step:
-    verdict = Verdict("fwd", _address(text))
-
-    def forward(packet: Packet, _: Table) -> Verdict:
-        packet.ttl -= 1
-        return verdict if packet.ttl else DROP
-
-    return forward
 
 
 @_expression(rf"dnat ip6? to {_FRONTEND} map @(\S+)")

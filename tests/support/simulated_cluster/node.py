@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from tests.support.simulated_cluster.kube_proxy import KubeProxy
     from tests.support.simulated_cluster.kubelet import Kubelet
     from tests.support.simulated_cluster.pods import Pod
+    from tests.support.simulated_cluster.tunnel import End
 
 LINK_DELAY_S = 0.08
 BURST_BYTES = 1_500_000
@@ -50,8 +51,9 @@ class Quirks:
     more_gateways: tuple[IPAddress, ...] = ()
     """Default gateways on the first network, besides the router."""
     return_route: ReturnRoute = ReturnRoute.USABLE
-    ignores_arp_on: str = ""
-    """An interface that has the sysctl arp_ignore."""
+    blocks_tunnel: bool = False
+    """Whether a firewall drops what comes to the tunnel's port."""
+    lacks_vxlan: bool = False
     nft_fails: bool = False
     takes_in_tc: bool = False
     """Whether a tc program takes the traces for Services before nftables, as an eBPF proxy does. Clients are not affected."""
@@ -90,6 +92,8 @@ class Node(Host):
         """The speaker's nftables tables, by family."""
         self.guarded_until = -math.inf
         """When the lease of the guard's table ends."""
+        self.tunnel: End | None = None
+        self.tunnel_tests = 0
         self.conntrack: dict[Packet, Tracked] = {}
         self.conntrack_dumps = 0
         self.kernel_answers: KernelAnswers | None = None
@@ -164,6 +168,7 @@ class Node(Host):
         self._processes.clear()
         self.tables.clear()
         self.guarded_until = -math.inf
+        self.tunnel = None
         self.trace_watchers.clear()
         self.kernel_answers = None
         self.conntrack.clear()

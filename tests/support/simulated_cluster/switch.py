@@ -115,12 +115,12 @@ class Switch:
         host.receive_loss = receiving
         self.changed()
 
-    def loses(self, sender: Host, to: Host) -> bool:
-        """Return whether a bad link loses the next packet between two hosts."""
+    def loses(self, sender: Host, to: Host, *kind: str) -> bool:
+        """Return whether a bad link loses the next packet between two hosts. Each `kind` has its own random numbers."""
         if not sender.send_loss and not to.receive_loss:
             return False
         share = loss_between(sender, to)
-        return share > 0 and self._world.chance("loss", sender.name, to.name).random() < share
+        return share > 0 and self._world.chance("loss", sender.name, to.name, *kind).random() < share
 
     def loses_exchange(self, sender: Host, to: Host) -> bool:
         """Return whether a bad link loses the next packet or its answer."""

@@ -58,9 +58,6 @@ spec:
         {{- if not $values.nodeHealth.enabled }}
         - --disable-node-health
         {{- end }}
-        {{- if not $values.steeringProbes.enabled }}
-        - --disable-steering-probes
-        {{- end }}
         {{- if ne (int $values.returnPath.markShift) 0 }}
         - --return-path-mark-shift={{ int $values.returnPath.markShift }}
         {{- end }}

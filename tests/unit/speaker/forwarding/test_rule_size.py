@@ -11,7 +11,7 @@ from tests.support.builders_speaker import MAC
 
 FIRST_IP = ip_address("198.51.100.1")
 ODD_IP = ip_address("203.0.113.1")
-NEIGHBORS = (ip_address("10.0.0.2"), ip_address("10.0.0.3"))
+NEIGHBORS = (b"node b", b"node c")
 ETH0 = Device("eth0", MAC, ((2, "eth0"),))
 
 

@@ -1,4 +1,4 @@
-"""Whole speakers forward connections only where a steering probe has passed, and neither loss nor a restart turns that off.
+"""Whole speakers forward connections only where the tunnel works, and neither loss nor a restart turns that off.
 
 Each node announces one IP on each network: FIRST on eth0, and SECOND on eth1. All Services have direct server return, so the
 nodes that serve an IP show whether its announcing node can forward to them.
@@ -10,14 +10,13 @@ from itertools import permutations
 import pytest
 
 from metallb_py.kernel.netlink.routing import ReturnRoute
-from speaker.forwarding.probe.frames import ProbeStep
-from speaker.forwarding.probe.pacing import PERIOD_S
+from speaker.forwarding.tunnel.peer_tests import PERIOD_S
+from speaker.forwarding.tunnel.runner import BLOCKED
 from speaker.rule_loading.proxy_support import BYPASSED
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
-from tests.support.simulated_cluster.scripts.probe_filter import ProbeFilter
 
 ALL = {"n1", "n2", "n3"}
 
@@ -27,7 +26,6 @@ class Observer:
 
     def __init__(self, controls):
         self.owners = Owners(controls)
-        self.filter = ProbeFilter(controls)
         self._controls = controls
         self._connections = Connections(controls)
 
@@ -46,18 +44,17 @@ class Observer:
         return self._controls.lines("traffic_steering_unavailable")
 
 
-def simulate(script, nodes=3, *, networks=2, dropped=(), flags=()):
-    """Run a script in a settled cluster. `dropped` has the kinds of frames that are filtered, by node and network."""
+def simulate(script, nodes=3, *, networks=2, quirk="", on=()):
+    """Run a script in a settled cluster, whose nodes named in `on` have had a quirk from the start."""
 
     async def observed(controls):
-        for node in controls.nodes:
-            node.quirks.ignores_arp_on = SECOND.interface  # So the second network forwards by MAC address.
+        for name in on:
+            setattr(controls.node(name).quirks, quirk, True)
         observer = Observer(controls)
-        observer.filter.dropped.update(dropped)
         await observer.owners.settle(10)
         await script(controls, observer)
 
-    run(layout_with_homes(nodes, networks=networks, recommended=True, direct=True), observed, flags=flags)
+    run(layout_with_homes(nodes, networks=networks, recommended=True, direct=True), observed)
 
 
 def shares(node):
@@ -65,53 +62,71 @@ def shares(node):
     return {ip: shares.weights for ip, shares in speaker_on(node).layer2.direct_return.shares.items()}
 
 
-@pytest.mark.parametrize(
-    ("kinds", "cause"),
-    [({ProbeStep.PROBE}, "client's source IP"), (set(ProbeStep), "no other speaker answers")],
-)
-def test_a_filter_turns_steering_off_for_its_node_and_link_until_it_is_removed(kinds, cause):
+def patient(controls):
+    return {speaker.membership.memberlist.patient for speaker in controls.speakers().values()}
+
+
+@pytest.mark.parametrize(("quirk", "cause"), [("blocks_tunnel", "open UDP port 17478"), ("lacks_vxlan", "Unknown device type")])
+def test_a_node_without_a_working_tunnel_names_the_cause_and_gets_no_packets_until_it_is_repaired(quirk, cause):
     async def script(controls, observer):
-        assert observer.problems().keys() == {"n2"}
         assert cause in observer.problems()["n2"]
-        assert "on eth1 (IPv4), eth1 (IPv6);" in observer.problems()["n2"]
-        assert len(observer.warnings()) == 1
-        assert observer.serving("n1", SECOND) == {"n1", "n3"}
-        assert observer.serving("n2", SECOND) == {"n2"}
-        assert observer.serving("n1") == observer.serving("n2") == ALL
+        assert all("n2 would take" in problem for name, problem in observer.problems().items() if name != "n2")
+        assert patient(controls) == {True}
+        for network in (FIRST, SECOND):
+            assert observer.serving("n1", network) == {"n1", "n3"}
+            assert observer.serving("n2", network) == {"n2"}
 
         await controls.silence(controls.node("n1"), 1.5)
-        observer.filter.dropped.clear()
-        await asyncio.sleep(PERIOD_S)
+        setattr(controls.node("n2").quirks, quirk, False)
+        await asyncio.sleep(20)
         assert not observer.owners.moves
         assert not observer.problems()
-        assert observer.serving("n2", SECOND) == ALL
+        assert patient(controls) == {False}
+        assert observer.serving("n1") == observer.serving("n2", SECOND) == ALL
 
-        observer.filter.dropped["n3", SECOND] = kinds
-        await asyncio.sleep(PERIOD_S + 40)
-        assert observer.problems().keys() == {"n3"}
-
-    simulate(script, dropped={("n2", SECOND): kinds})
+    simulate(script, quirk=quirk, on=["n2"])
 
 
-def test_ten_minutes_with_three_percent_loss_never_turn_steering_off():
+def test_a_port_that_is_closed_later_is_noticed_by_every_node():
     async def script(controls, observer):
-        gossip = controls.cluster.gossip
-        observer.filter.loss = 0.03
-        for sender, to in permutations(gossip.ports.values(), 2):
-            gossip.network.set_link(sender, to, loss=0.03)
-        sent = observer.filter.sent
-        sent.clear()
+        for node in controls.nodes:
+            node.quirks.blocks_tunnel = True
+        await asyncio.sleep(PERIOD_S + 40)
+        assert observer.problems() == dict.fromkeys(ALL, f"cannot keep connections: {BLOCKED}")
+        assert observer.serving("n1") == {"n1"}
+
+    simulate(script, networks=1)
+
+
+def test_a_speaker_that_restarts_behind_a_closed_port_never_gets_a_share():
+    async def script(controls, observer):
+        before = shares(controls.node("n1"))
+        await controls.delete_speaker(controls.node("n2"))
+        starting = controls.world.spawn(controls.start_speaker(controls.node("n2")))
+        (own_ip,) = (ip for ip, home in observer.owners.home.items() if home.name == "n1" and ip.version == 4)
+        for _ in range(300):
+            await asyncio.sleep(0.05)
+            assert shares(controls.node("n1"))[own_ip] == before[own_ip] == {"n1": 2, "n3": 2}
+        await starting
+
+    simulate(script, networks=1, quirk="blocks_tunnel", on=["n2"])
+
+
+def test_ten_minutes_with_three_percent_loss_never_turn_forwarding_off():
+    async def script(controls, observer):
+        node = controls.node("n1")
+        controls.cluster.switch.set_loss(node, sending=0.03, receiving=0.03)
+        node.tunnel_tests = 0
         for _ in range(600):
             await asyncio.sleep(1)
             assert not observer.problems()
         assert not observer.warnings()
-        # One test a minute for two nodes and two families; some are repeated.
-        assert 40 <= sent[ProbeStep.RECEIVED] < sent[ProbeStep.HELLO] < 60
+        assert 10 <= node.tunnel_tests < 15  # One a minute; some are repeated.
 
     simulate(script, 2, networks=1)
 
 
-def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_filter():
+def test_no_node_loses_its_share_in_a_rollout_and_a_dead_peer_is_no_closed_port():
     async def script(controls, observer):
         assert observer.serving("n1") == {"n1", "n2"}
         before = shares(controls.node("n1"))
@@ -145,16 +160,6 @@ def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients():
             assert observer.serving("n1") == expected
 
     simulate(script, networks=1)
-
-
-def test_with_probes_turned_off_none_is_sent_and_the_speakers_steer_without_proof():
-    async def script(controls, observer):
-        assert not observer.filter.sent
-        assert not observer.problems()
-        assert observer.serving("n1") == ALL
-        assert "turned off" in speaker_on(controls.node("n1")).steering.report().untested
-
-    simulate(script, networks=1, flags=["--disable-steering-probes"])
 
 
 def test_a_node_does_not_steer_while_a_proxy_takes_packets_before_nftables():

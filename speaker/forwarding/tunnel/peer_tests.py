@@ -1,0 +1,113 @@
+"""Finds out which other nodes answer through the tunnel. A pure state machine.
+
+Each node is asked until it answers, and then once a minute. Only a member's silence counts, because any other node may be off.
+
+    UNTESTED --answers--> OPEN --silent for 33 s--> BLOCKED or ABSENT --answers--> OPEN
+    UNTESTED --silent for 5 s--> BLOCKED or ABSENT
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from enum import Enum, auto
+from math import inf
+from typing import Final
+
+from config.model import NodeName
+
+FAST_ATTEMPTS: Final = 10
+FAST_S: Final = 0.1
+SLOW_S: Final = 1.0
+BLOCKED_S: Final = 10.0
+PERIOD_S: Final = 60.0
+UNANSWERED_MAX: Final = 14
+OPEN_FACTOR: Final = 3
+"""A node that has answered before may miss this many times as many, because a false alarm would break connections."""
+FIRST_ATTEMPTS: Final = 5
+"""How many attempts a starting speaker waits for."""
+BURST: Final = 64
+"""How many nodes are asked at once. Their answers must fit into the socket's buffer."""
+
+
+class Verdict(Enum):
+    """Whether the tunnel reaches a node."""
+
+    UNTESTED = auto()
+    OPEN = auto()
+    BLOCKED = auto()
+    """Its speaker says that it has a tunnel, so the network or a firewall is at fault."""
+    ABSENT = auto()
+    """Its speaker does not say so: it is MetalLB's, or lacks the permission or a kernel module."""
+
+
+@dataclass(slots=True)
+class _Peer:
+    due_at: float
+    verdict: Verdict = Verdict.UNTESTED
+    is_member: bool = False
+    unanswered: int = 0
+    """The attempts since its last answer, or since it joined or left."""
+
+
+class PeerTests:
+    """The tests of all other nodes. Ask those of take_due() at `wake_at`, and call answered() for each answer."""
+
+    def __init__(self) -> None:
+        self._peers: dict[NodeName, _Peer] = {}
+        self._next_burst_at = 0.0
+
+    def follow(self, nodes: Collection[NodeName], members: Collection[NodeName], now: float) -> None:
+        """Set the other nodes. One that has joined is asked at once, and one that has left keeps its verdict."""
+        self._peers = {node: self._peers.get(node) or _Peer(now) for node in sorted(nodes)}
+        for node, peer in self._peers.items():
+            if peer.is_member != (node in members):
+                peer.is_member = node in members
+                peer.unanswered = 0
+                if peer.is_member:
+                    peer.due_at = now
+
+    def take_due(self, now: float, has_tunnel: Callable[[NodeName], bool]) -> list[NodeName]:
+        """Return the nodes to ask now, and count the attempt as unanswered."""
+        if now < self._next_burst_at:
+            return []
+        due = [node for node, peer in self._peers.items() if peer.due_at <= now]
+        if len(due) > BURST:
+            due = sorted(due, key=lambda node: self._peers[node].due_at)[:BURST]
+            self._next_burst_at = now + FAST_S / 10
+        for node in due:
+            peer = self._peers[node]
+            peer.unanswered += 1
+            limit = UNANSWERED_MAX * OPEN_FACTOR if peer.verdict is Verdict.OPEN else UNANSWERED_MAX
+            if peer.is_member and peer.unanswered > limit:
+                peer.verdict = Verdict.BLOCKED if has_tunnel(node) else Verdict.ABSENT
+            peer.due_at = now + _pause_s(peer)
+        return due
+
+    def answered(self, node: NodeName, now: float) -> bool:
+        """Record an answer, and return whether it changes the verdict."""
+        before = self._peers[node]
+        self._peers[node] = _Peer(now + PERIOD_S, Verdict.OPEN, before.is_member)
+        return before.verdict is not Verdict.OPEN
+
+    def having(self, *verdicts: Verdict) -> frozenset[NodeName]:
+        """Return the nodes with one of these verdicts."""
+        return frozenset(node for node, peer in self._peers.items() if peer.verdict in verdicts)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no first answer is imminent."""
+        return all(peer.verdict is not Verdict.UNTESTED or peer.unanswered > FIRST_ATTEMPTS for peer in self._peers.values())
+
+    @property
+    def wake_at(self) -> float:
+        """When to call take_due()."""
+        return min((max(peer.due_at, self._next_burst_at) for peer in self._peers.values()), default=inf)
+
+
+def _pause_s(peer: _Peer) -> float:
+    if peer.unanswered <= FAST_ATTEMPTS:
+        return FAST_S
+    if not peer.is_member or peer.verdict is Verdict.ABSENT:
+        return PERIOD_S
+    return BLOCKED_S if peer.verdict is Verdict.BLOCKED else SLOW_S
