@@ -397,7 +397,7 @@ class AnnouncedConditions:
         endpoints: list[objects.Endpoint] = []
         for endpoint_slice in slices:
             endpoints += endpoint_slice.endpoints or ()
-        return [endpoint for endpoint in endpoints if endpoint.is_ready or endpoint.conditions.serving]
+        return [endpoint for endpoint in endpoints if endpoint.is_usable]
 
     async def _has_endpoints(self, key: ServiceKey) -> bool | None:
         endpoints = await self._endpoints(key)

@@ -191,6 +191,31 @@ class Endpoint(ApiStruct, frozen=True, kw_only=True):
         """Whether its conditions allow traffic; without conditions they do."""
         return self.conditions.ready is not False
 
+    @property
+    def is_terminating(self) -> bool:
+        """Whether its Pod is being deleted."""
+        return bool(self.conditions.terminating)
+
+    @property
+    def is_known_to_serve(self) -> bool:
+        """Whether `serving` is true. This is MetalLB's reading of an unset one, which elections must share."""
+        return self.conditions.serving is True
+
+    @property
+    def is_presumed_to_serve(self) -> bool:
+        """Whether `serving` is true or unset. This is kube-proxy's reading."""
+        return self.conditions.serving is not False
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it counts for announcing its Service: it is ready, or still serves while it terminates."""
+        return self.is_ready or self.is_known_to_serve
+
+    @property
+    def is_fallback(self) -> bool:
+        """Whether it terminates, but still serves. kube-proxy uses such endpoints if none is ready."""
+        return self.is_terminating and self.is_presumed_to_serve
+
 
 class EndpointPort(ApiStruct, frozen=True, kw_only=True):
     """A port that the endpoints of a slice listen on."""

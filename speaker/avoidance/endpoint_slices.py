@@ -45,14 +45,9 @@ def endpoints_in(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
         yield from endpoint_slice.endpoints or ()
 
 
-def is_serving_while_terminating(endpoint: Endpoint) -> bool:
-    """Return whether an endpoint terminates, but still serves. kube-proxy uses such endpoints if none is ready."""
-    return bool(endpoint.conditions.terminating) and endpoint.conditions.serving is not False
-
-
 def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
     """Return the nodes that have an endpoint which kube-proxy may use."""
-    usable = (endpoint for endpoint in endpoints_in(slices) if endpoint.is_ready or is_serving_while_terminating(endpoint))
+    usable = (endpoint for endpoint in endpoints_in(slices) if endpoint.is_ready or endpoint.is_fallback)
     return {endpoint.node_name for endpoint in usable}
 
 
@@ -122,8 +117,7 @@ def _is_really_ready(endpoint: Endpoint) -> bool:
 
     With publishNotReadyAddresses every endpoint is `ready`, and only the other conditions tell.
     """
-    conditions = endpoint.conditions
-    return endpoint.is_ready and conditions.serving is not False and not conditions.terminating
+    return endpoint.is_ready and endpoint.is_presumed_to_serve and not endpoint.is_terminating
 
 
 def _tcp_ports(endpoint_slice: EndpointSlice) -> Iterator[int]:

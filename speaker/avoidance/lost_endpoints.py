@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import Endpoint, EndpointConditions, EndpointSlice, Service
-from speaker.avoidance.endpoint_slices import Caches, endpoints_in, is_serving_while_terminating
+from speaker.avoidance.endpoint_slices import Caches, endpoints_in
 from speaker.avoidance.redirect_expiry import Expired
 
 _FORMER: Final = "/former"
@@ -168,7 +168,7 @@ class LostEndpoints:
         """Return whether a remembered endpoint belongs on the former node, given how the slices list its IP now."""
         if listed is None or node in self._absences.booted:
             return True
-        is_usable = listed.is_ready or is_serving_while_terminating(listed)
+        is_usable = listed.is_ready or listed.is_fallback
         return not is_usable and not self._is_away(node)
 
     def _is_away(self, node: NodeName) -> bool:

@@ -115,7 +115,7 @@ def _only_publishes_names(service: Service | None, slices: Sequence[EndpointSlic
 
     kube-proxy has no rules for such a Service, so it must not keep a dead node in use for good.
     """
-    lists_unready_pods = any(endpoint.is_ready and endpoint.conditions.serving is False for endpoint in endpoints_in(slices))
+    lists_unready_pods = any(endpoint.is_ready and not endpoint.is_presumed_to_serve for endpoint in endpoints_in(slices))
     return lists_unready_pods and service is not None and service.is_headless
 
 

@@ -19,7 +19,7 @@ import msgspec
 from config.model import IPAddress, NodeName, ServiceKey
 from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service, ServicePort
-from speaker.avoidance.endpoint_slices import PORT_NUMBERS, is_serving_while_terminating
+from speaker.avoidance.endpoint_slices import PORT_NUMBERS
 from speaker.avoidance.redirects import Backend, Redirects
 
 
@@ -62,7 +62,7 @@ def _parse(endpoint_slice: EndpointSlice, is_avoided: Callable[[Endpoint], bool]
             parsed.avoided[address] = NodeName(endpoint.node_name)
         elif endpoint.is_ready:
             parsed.ready.append(address)
-        elif is_serving_while_terminating(endpoint):
+        elif endpoint.is_fallback:
             parsed.terminating.append(address)
     return parsed
 

@@ -112,7 +112,7 @@ class StaleUdpFlows:
 
     def _serving_ips(self, key: ServiceKey) -> Iterator[IPAddress]:
         for endpoint in endpoints_in(self._caches.slices_of(key)):
-            if not endpoint.is_ready and not endpoint.conditions.serving:
+            if not endpoint.is_usable:
                 continue
             try:
                 yield ip_address(endpoint.addresses[0])

@@ -64,7 +64,7 @@ def terminating(service: Service, facts: Facts) -> list[str]:
     """Return the terminating Pods that still serve, each with its node. They can keep a Local Service's IP there."""
     pods = set()
     for endpoint in endpoints_in(facts.about(service.key).slices):
-        if endpoint.conditions.terminating and endpoint.conditions.serving and endpoint.target_ref is not None:
+        if endpoint.is_terminating and endpoint.is_known_to_serve and endpoint.target_ref is not None:
             pods.add(f"{endpoint.target_ref.name} on {endpoint.node_name or 'no node'}")
     return sorted(pods)
 
@@ -142,11 +142,8 @@ def _serving(service: Service, facts: Facts, version: int | None = None, node: s
 
 
 def _gets_traffic(endpoint_slice: EndpointSlice, node: str | None) -> bool:
-    for endpoint in endpoint_slice.endpoints or ():
-        serves = endpoint.is_ready or endpoint.conditions.serving
-        if serves and node in {None, endpoint.node_name}:
-            return True
-    return False
+    endpoints = endpoint_slice.endpoints or ()
+    return any(endpoint.is_usable and node in {None, endpoint.node_name} for endpoint in endpoints)
 
 
 def port_finding(service: Service, port: ServicePort, family: str, node: str | None) -> Finding:
