@@ -57,7 +57,7 @@ ADVICE: Final[Mapping[str, str]] = {
     Problem.HEARTBEATS: "The IP still moves, but watches hang after a power cut until their clients time out. Let the switches "
     "and the nodes' firewalls pass broadcasts of EtherType 0x88b6.",
     Problem.FOREIGN_HOST: "No node claims the IP while that host answers. Stop kube-vip or keepalived there, and delete the "
-    "address if it stays. If that host runs api-ip 0.6, let the network pass EtherType 0x88b6.",
+    "address if it stays.",
     Problem.CONNECTIONS: "Watches may hang after a move. Use a kernel with CONFIG_INET_TCP_DIAG and CONFIG_INET_DIAG_DESTROY.",
 }
 """The consequence and the remedy of each problem."""

@@ -75,14 +75,12 @@ STRUCTS: Final[Mapping[str, type[ConfigObject]]] = {
 class Compiled(msgspec.Struct, frozen=True):
     """A Config, its problems, and the revisions it was built from.
 
-    Pass `valid` as `last_valid` next time. `replaced` lists the objects whose current revision is not in effect. `failures`
-    holds internal errors by object.
+    Pass `valid` as `last_valid` next time. `failures` holds internal errors by object.
     """
 
     config: Config
     problems: tuple[Problem, ...]
     valid: Mapping[ObjectRef, ConfigObject]
-    replaced: frozenset[ObjectRef] = frozenset()
     failures: Mapping[ObjectRef, Exception] = msgspec.field(default_factory=lambda: MappingProxyType({}))
 
     @property
@@ -186,16 +184,14 @@ def compile_config(
     pool_labels = _labels_of_pools(candidates)
     config, active = _config(candidates, pool_labels, namespaces, context, collector)
     config = _with_other_nodes(config, for_other_nodes, pool_labels, collector)
-    replaced: set[ObjectRef] = set()
     for kind in STRUCTS:
         for candidate in candidates[kind]:
             current_in_effect = candidate.current is not None and active.get(candidate.ref) is candidate.current
             if not current_in_effect:
-                replaced.add(candidate.ref)
                 problems.append(_fallback_warning(candidate, active))
     valid = {ref: _resolved(revision, config.communities) for ref, revision in active.items()}
     ordered = tuple(sorted(problems, key=_problem_order))
-    return Compiled(config, ordered, MappingProxyType(valid), frozenset(replaced), MappingProxyType(collector.failures))
+    return Compiled(config, ordered, MappingProxyType(valid), MappingProxyType(collector.failures))
 
 
 def _applies_to_node(revision: ConfigObject | None, context: ValidationContext) -> bool:

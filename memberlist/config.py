@@ -284,21 +284,6 @@ def detection_time_max_s(config: Config, n: int) -> float:
     return lone_detection_time_max_s(config, n)
 
 
-def detection_time_mean_s(config: Config, n: int) -> float:
-    """Return the mean time until the first member declares a crashed one dead, for n >= 2 healthy members.
-
-    W = T (1 - 1/n), the shortest of n - 1 waits of random phase; P = T; S is the minimum, since confirmations arrive in time.
-    While idle, only one member probes, so W is half of rest_interval_s. With watchers, W is half the watch interval (the second
-    of three), P = 140 ms, and S is the refutation window.
-    """
-    extensions = config.extensions
-    if extensions.rest_interval_s:
-        return extensions.rest_interval_s / 2 + config.probe_interval_s + suspicion_min_s(config, n)
-    if extensions.watchers and n > 2:
-        return extensions.watch_interval_s / 2 + WATCH_VERDICT_S + extensions.refutation_s
-    return config.probe_interval_s * (2 - 1 / n) + suspicion_min_s(config, n)
-
-
 # Parsers for MetalLB's override file.
 _GO_UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _GO_TERM: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")

@@ -25,7 +25,6 @@ from controller.decide.world import Recorded, Service
 class Write(msgspec.Struct, frozen=True, kw_only=True):
     """A status update based on one resourceVersion of a Service, and the Events to emit afterwards.
 
-    `clears_first` marks an intermediate write: a Service that is itself blocked releases IPs that others are waiting for.
     `reverts` marks a write that puts back IPs that another client overwrote.
     """
 
@@ -35,7 +34,6 @@ class Write(msgspec.Struct, frozen=True, kw_only=True):
     before: Recorded
     after: Recorded
     events_after_write: tuple[ServiceEvent, ...] = ()
-    clears_first: bool = False
     reverts: bool = False
 
 
@@ -179,7 +177,7 @@ class Writes:
         staying = tuple(address for address in before.addresses if address in desired.after.addresses)
         pool = before.pool if staying else None
         after = Recorded(staying, pool, transfer_state=before.transfer_state, restricted_pool=before.restricted_pool)
-        return Write(service=service.key, uid=service.uid, version=version, before=before, after=after, clears_first=True)
+        return Write(service=service.key, uid=service.uid, version=version, before=before, after=after)
 
     def is_blocked(self, key: ServiceKey) -> bool:
         """Return whether another Service still has, or may have, an address that it must give up for this one."""

@@ -17,7 +17,6 @@ from metallb_py.kube.objects import KeyedObject, ObjectKey, key_of
 from metallb_py.kube.resources import Resource, Unreadable
 
 T = TypeVar("T", bound=KeyedObject)
-D = TypeVar("D")
 
 
 class EventKind(StrEnum):
@@ -78,18 +77,8 @@ class _Name(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     resource_version: str = ""
 
 
-class _BookmarkMeta(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
-    resource_version: str = ""
-
-
-class _Bookmark(msgspec.Struct, frozen=True, kw_only=True):
-    """An object with nothing but its resource version; its creationTimestamp is null."""
-
-    metadata: _BookmarkMeta = _BookmarkMeta()
-
-
 class _Identified(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields that identify an object."""
+    """The fields that identify an object. A bookmark has only the resource version."""
 
     metadata: _Name = _Name()
 
@@ -101,7 +90,6 @@ class _Identified(msgspec.Struct, frozen=True, kw_only=True):
 _READ_LIST: Final = msgspec.json.Decoder(_List)
 _READ_LINE: Final = msgspec.json.Decoder(_WatchLine)
 _READ_STATUS: Final = msgspec.json.Decoder(Status)
-_READ_BOOKMARK: Final = msgspec.json.Decoder(_Bookmark)
 _READ_IDENTITY: Final = msgspec.json.Decoder(_Identified)
 _ITEMS: Final = b'"items":['
 _NEXT_ITEM: Final = (b',{"metadata":', b',{"apiVersion":')
@@ -211,7 +199,7 @@ def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
             raise error_from_status(_READ_STATUS.decode(parts.object))
         kind = EventKind(parts.type)
         if kind is EventKind.BOOKMARK:
-            return WatchEvent(kind, None, _READ_BOOKMARK.decode(parts.object).metadata.resource_version)
+            return WatchEvent(kind, None, _READ_IDENTITY.decode(parts.object).metadata.resource_version)
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
         raise Malformed(f"the watch of {resource.plural} sent an invalid event: {error}") from error
     try:

@@ -97,7 +97,6 @@ class Correlator:
 
     def __init__(self, *, queue_limit: int = QUEUE_LIMIT, cache_size: int = CACHE_SIZE) -> None:
         self.dropped = 0
-        self.muted = 0
         self._queue_limit = queue_limit
         self._cache_size = cache_size
         self._queue: OrderedDict[Subject, OrderedDict[Occurrence, PendingEvent]] = OrderedDict()
@@ -114,7 +113,6 @@ class Correlator:
     def add(self, occurrence: Occurrence, *, at: float, now: float, resource_version: str = "") -> None:
         """Queue an occurrence, unless its object is muted."""
         if not self._take_token(occurrence, now):
-            self.muted += 1
             return
         queued = self._queue.setdefault(occurrence.subject, OrderedDict())
         waiting = queued.get(occurrence)

@@ -11,7 +11,7 @@ import asyncio
 import http.client
 import io
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeVar
 
@@ -54,13 +54,7 @@ async def get_plain(client: KubeClient, namespace: str, pod: str, port: int, pat
     """Like get(), for a port without TLS or authentication."""
     async with _forwarded(client, namespace, pod, port, limit_s) as channel:
         await channel.send(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
-        received = bytearray()
-        while len(received) < _length(received):
-            chunk = await channel.receive()
-            if not chunk:
-                break
-            received += chunk
-        return _body(bytes(received))
+        return await _read_body(channel.receive)
 
 
 async def connect(client: KubeClient, namespace: str, pod: str, port: int, *, limit_s: float) -> None:
@@ -138,19 +132,13 @@ class _TlsExchange:
         request = f"{head}{length}Connection: close\r\n\r\n".encode() + (body or b"")
         await self._do(self._tls.do_handshake)
         await self._do(lambda: self._tls.write(request))
-        received = bytearray()
-        end = MAX_RESPONSE_BYTES  # Until the headers have arrived.
-        while len(received) < end:
-            try:
-                chunk = await self._do(lambda: self._tls.read(1 << 16))
-            except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                chunk = b""
-            if not chunk:
-                break
-            received += chunk
-            if end == MAX_RESPONSE_BYTES:
-                end = _length(received)
-        return _body(bytes(received))
+        return await _read_body(self._receive)
+
+    async def _receive(self) -> bytes:
+        try:
+            return await self._do(lambda: self._tls.read(1 << 16))
+        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            return b""
 
     async def _do(self, step: Callable[[], T]) -> T:
         """Run a TLS operation, sending and receiving records until it completes."""
@@ -172,6 +160,13 @@ class _TlsExchange:
         data = self._out.read()
         if data:
             await self._channel.send(data)
+
+
+async def _read_body(receive: Callable[[], Awaitable[bytes]]) -> bytes:
+    received = bytearray()
+    while len(received) < _length(received) and (chunk := await receive()):
+        received += chunk
+    return _body(bytes(received))
 
 
 def _length(received: bytearray) -> int:

@@ -4,7 +4,7 @@ import statistics
 
 import pytest
 
-from memberlist.config import detection_time_max_s, detection_time_mean_s, lan
+from memberlist.config import detection_time_max_s, lan, suspicion_min_s
 from memberlist.effects import Cause, Conflicted, Endpoint, Join, JoinAnswered, Joined, LeaveSpread, Left, Refuted, Suspected
 from memberlist.keyring import metallb_key
 from memberlist.messages import State
@@ -44,7 +44,9 @@ def test_every_crash_is_declared_by_all_within_the_documented_bound(size: int, p
 @pytest.mark.parametrize("size", [3, 10] if LONG else [3])
 def test_detection_time_matches_the_formula(size: int) -> None:
     firsts = [crash(size, seed)[0] for seed in range(60)]
-    assert statistics.mean(firsts) == pytest.approx(detection_time_mean_s(LAN, size), abs=0.35)
+    first_probe_s = LAN.probe_interval_s * (1 - 1 / size)  # The shortest of the others' waits.
+    mean_s = first_probe_s + LAN.probe_interval_s + suspicion_min_s(LAN, size)
+    assert statistics.mean(firsts) == pytest.approx(mean_s, abs=0.35)
 
 
 def test_a_ring_of_a_hundred_declares_a_crash_within_thirteen_seconds() -> None:

@@ -8,7 +8,7 @@ import pytest
 from config.compile import Compiled, compile_config
 from config.model import EMPTY, ObjectRef, PoolName, Requirement, Selector
 from config.problem import Severity
-from tests.support.builders import NAMESPACE, a_pool_document, an_l2_document
+from tests.support.builders import a_pool_document, an_l2_document
 
 BAD = ["192.168.20.20-192.168.20.300"]
 
@@ -194,7 +194,6 @@ def test_invalid_update_keeps_the_last_valid_version() -> None:
     result = compiled(a_pool_document("p", BAD), after=before)
     assert ranges(result, "p") == ["10.0.0.0-10.0.0.255"]
     assert not result.config.broken_pools
-    assert result.replaced == {ObjectRef("IPAddressPool", NAMESPACE, "p")}
     assert result.stale
     again = compiled(a_pool_document("p", BAD), after=result)
     assert ranges(again, "p") == ["10.0.0.0-10.0.0.255"]
@@ -204,7 +203,7 @@ def test_fixed_version_applies_immediately() -> None:
     before = compiled(a_pool_document("p", BAD), after=compiled(a_pool_document("p", ["10.0.0.0/24"])))
     result = compiled(a_pool_document("p", ["10.0.1.0/24"]), after=before)
     assert ranges(result, "p") == ["10.0.1.0-10.0.1.255"]
-    assert (result.problems, result.replaced, result.stale) == ((), frozenset(), False)
+    assert (result.problems, result.stale) == ((), False)
 
 
 def test_pool_without_a_valid_version_is_listed_as_broken() -> None:

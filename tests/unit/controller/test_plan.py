@@ -623,10 +623,10 @@ class TestHandingOver:
             a_service("b", holds="10.0.0.1", pool="default", wants="10.0.0.0", version="2"),
         )
         first = self.done(made, self.A, "3")
-        assert (first.clears_first, first.after, first.events_after_write) == (True, Recorded(), ())
+        assert (first.after, first.events_after_write) == (Recorded(), ())
         assert made.take_unblocked() == {self.B}
         second = self.done(made, self.B, "4")
-        assert (second.clears_first, second.after.addresses) == (False, addresses("10.0.0.0"))
+        assert second.after.addresses == addresses("10.0.0.0")
         assert made.take_unblocked() == {self.A}
         third = self.done(made, self.A, "5")
         assert (third.version, third.before, third.after.addresses) == ("3", Recorded(), addresses("10.0.0.1"))

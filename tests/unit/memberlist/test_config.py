@@ -11,7 +11,6 @@ from memberlist.config import (
     Config,
     confirmations_needed,
     detection_time_max_s,
-    detection_time_mean_s,
     from_json,
     lan,
     local,
@@ -115,11 +114,6 @@ def test_small_cluster_needs_no_confirmations() -> None:
 @pytest.mark.parametrize(("n", "seconds"), [(2, 13), (3, 15), (5, 39), (10, 49), (30, 100.448), (100, 253), (1000, 2077)])
 def test_the_bound_on_detection_is_the_documented_one(n: int, seconds: float) -> None:
     assert detection_time_max_s(LAN, n) == pytest.approx(seconds)
-
-
-@pytest.mark.parametrize(("n", "seconds"), [(2, 5.5), (3, 5.667), (10, 5.9), (100, 9.99)])
-def test_the_mean_of_detection_is_the_documented_one(n: int, seconds: float) -> None:
-    assert detection_time_mean_s(LAN, n) == pytest.approx(seconds, abs=0.001)
 
 
 def test_the_override_file_replaces_every_setting_it_has() -> None:

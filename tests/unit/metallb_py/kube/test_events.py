@@ -71,7 +71,7 @@ class TestCorrelator:
         events = Correlator()
         for number in range(10_000):
             events.add(replace(ASSIGNED, name=f"s{number}", uid=f"u{number}"), at=1.0, now=1.0)
-        assert (len(events), events.dropped, events.muted) == (10_000, 0, 0)
+        assert (len(events), events.dropped) == (10_000, 0)
 
     def test_different_message_creates_a_new_event(self) -> None:
         events = Correlator()
@@ -92,12 +92,12 @@ class TestCorrelator:
         events = Correlator()
         for number in range(BURST + 5):
             events.add(replace(ASSIGNED, note=str(number)), at=0.0, now=0.0)
-        assert (len(events), events.muted) == (BURST, 5)
+        assert len(events) == BURST
         events.add(replace(ASSIGNED, name="other", uid="u"), at=0.0, now=0.0)
         assert len(events) == BURST + 1
         events.add(replace(ASSIGNED, note="later"), at=0.0, now=REFILL_S)
         events.add(replace(ASSIGNED, note="later still"), at=0.0, now=REFILL_S)
-        assert (len(events), events.muted) == (BURST + 2, 6)
+        assert len(events) == BURST + 2
 
     def test_memory_is_bounded(self) -> None:
         events = Correlator(cache_size=10)
