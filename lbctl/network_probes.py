@@ -7,7 +7,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from lbctl.analysis.doctor.framework import CheckResult
-from lbctl.analysis.doctor.probes import Probe, ProbeResult, accepted, connections, evaluate, plan, uncontested
+from lbctl.analysis.doctor.probes import (
+    Omission,
+    Probe,
+    ProbeResult,
+    accepted,
+    connections,
+    evaluate,
+    plan,
+    uncontested,
+    untried_connections,
+)
 from lbctl.analysis.explain.service_causes import Cause, Label
 from lbctl.analysis.findings import Finding
 from lbctl.facts import api, probe_client
@@ -23,6 +33,7 @@ class Probed:
     uncontested: frozenset[str] = frozenset()
     accepted: frozenset[str] = frozenset()
     connections: tuple[Connection, ...] = ()
+    untried: tuple[str, ...] = ()
 
     @property
     def causes(self) -> list[Cause]:
@@ -42,7 +53,7 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
     """Probe the IPs of all Services, or `only` those of one."""
     connected = await probe_client.connect(client, facts)
     if isinstance(connected, str):
-        return Probed(evaluate(facts, (), [connected]))
+        return conclude(facts, facts, (), [Omission(connected)])
     facts, senders = connected
     wanted = plan(facts, sorted(senders.keys() - facts.silent), only)
 
@@ -58,7 +69,7 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
     left_out = list(wanted.left_out)
     for results_or_failure in by_node:
         if isinstance(results_or_failure, str):
-            left_out.append(results_or_failure)
+            left_out.append(Omission(results_or_failure))
         else:
             probed += results_or_failure
     later = facts
@@ -67,7 +78,9 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
     return conclude(facts, later, probed, left_out)
 
 
-def conclude(facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[str]) -> Probed:
+def conclude(
+    facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[Omission]
+) -> Probed:
     """Evaluate the probes of the IPs that have not moved, according to the facts read after them. Pure."""
     changed = set()
     if later.layer2 is not None:
@@ -75,5 +88,6 @@ def conclude(facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, Prob
     changed_services = {announcement.service for announcement in changed}
     moved = changed_services & {probe.service for _, probe, _ in probed}
     probed = [(node, probe, result) for node, probe, result in probed if probe.service not in moved]
-    left_out = [*left_out, *(f"{service}: its IP moved during the test" for service in sorted(moved))]
-    return Probed(evaluate(facts, probed, left_out), uncontested(probed), accepted(probed), connections(probed))
+    left_out = [*left_out, *(Omission("its IP moved during the test", service) for service in sorted(moved))]
+    result = evaluate(facts, probed, left_out)
+    return Probed(result, uncontested(probed), accepted(probed), connections(probed), untried_connections(result, left_out))

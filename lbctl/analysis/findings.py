@@ -33,6 +33,8 @@ class Finding:
     """Its node, as a list of such repeats names it."""
     service: str = field(default="", compare=False)
     """The Service that its message begins with."""
+    pool: str = field(default="", compare=False)
+    """The pool that it is about."""
 
     @property
     def remedy(self) -> str:

@@ -185,7 +185,7 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
 
 def _backend_ports_are_open(path: RequestPath) -> bool:
     hops = [hop for section in path.sections if section.stage is Stage.BACKEND for hop in section.hops if "port" in hop.data]
-    return bool(hops) and all(hop.state is State.OK and "localhost" not in hop.text for hop in hops)
+    return bool(hops) and all(hop.state is State.OK for hop in hops)
 
 
 def _hints(survey: Survey, path: RequestPath) -> list[str]:

@@ -13,7 +13,6 @@ from config import codes
 from config.text import join_limited
 from config.values import parse_address
 from lbctl import network_probes, subjects
-from lbctl.analysis.doctor.probes import untried_connections
 from lbctl.analysis.explain.explanation import Explanation, explain
 from lbctl.analysis.explain.hops import follow
 from lbctl.analysis.explain.related import with_related
@@ -194,7 +193,7 @@ class _Inquiry:
             facts,
             pod_ports={**facts.pod_ports, **dict(zip(keys, tried, strict=True))},
             connections={key: outcome.connections for key, outcome in outcomes.items()},
-            untried={key: untried_connections(outcome.result) for key, outcome in outcomes.items()},
+            untried={key: outcome.untried for key, outcome in outcomes.items()},
             uncontested=facts.uncontested.union(*(outcome.uncontested for outcome in outcomes.values())),
         )
 

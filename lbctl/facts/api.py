@@ -53,8 +53,9 @@ class _Reader:
         except KubeError as error:
             if isinstance(error, (Unreachable, Unauthorized)):
                 self.failure = self.failure or error
-            self.read_failures.append(ReadFailure(f"{resource.kind} objects", _reason(error, resource)))
-            cannot_exist = isinstance(error, NotFound) and resource.kind in CONFIG_KINDS  # Their CRD is not installed.
+            crd_missing = isinstance(error, NotFound)
+            self.read_failures.append(ReadFailure(f"{resource.kind} objects", _reason(error, resource), crd_missing))
+            cannot_exist = crd_missing and resource.kind in CONFIG_KINDS
             return () if cannot_exist else None
         unread = f"{resource.kind} objects"
         if where is None and resource.namespaced:

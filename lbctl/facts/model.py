@@ -43,14 +43,11 @@ class ReadFailure:
 
     what: str
     why: str
+    crd_missing: bool = False
+    """Whether the cluster does not know this kind of object."""
 
     def __str__(self) -> str:
         return f"{self.what}: {self.why}"
-
-    @property
-    def crd_missing(self) -> bool:
-        """Whether the cluster does not know this kind of object."""
-        return self.why.endswith("CRD is not installed")
 
 
 class UnknownSections(ReadFailure):

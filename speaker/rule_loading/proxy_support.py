@@ -6,14 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from metallb_py.status.steering import BYPASSED, NO_KUBE_PROXY
 from speaker.health.datapath.traces import Reach
 from speaker.health.kube_proxy import DOWN_S, Result
 from speaker.health.proxy_client import ProxyClient
 
 PROXY_POLL_S: Final = 2.0
 
-NO_KUBE_PROXY: Final = "kube-proxy does not answer on port 10256 of localhost; an eBPF proxy bypasses nftables"
-BYPASSED: Final = "packets for Services are translated or dropped before they reach nftables, as by an eBPF proxy"
 UNSEEN: Final = (
     "no trace has shown yet that packets for Services reach nftables; "
     "that takes a Service, node health and a second node in the subnet"

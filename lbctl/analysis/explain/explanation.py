@@ -52,6 +52,8 @@ class Step:
     what: str
     fact: str
     by: str
+    restates_hop: bool = False
+    """Whether the text of a hop says the same, so that only JSON shows it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,8 @@ class Explanation:
         """Return the explanation for JSON and YAML output."""
         data = result_data(self)
         del data["lead"], data["succession"], data["causes"]
-        return data | {"sentence": self.sentence}
+        chain = [{"what": step.what, "fact": step.fact, "by": step.by} for step in self.chain]
+        return data | {"sentence": self.sentence, "chain": chain}
 
     @property
     def as_intended(self) -> bool:
@@ -372,7 +375,7 @@ def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
         reason=address.reason,
         detail=address.detail,
         lead=sentence,
-        chain=(Step("address", address.detail, address.by),) if address.by else (),
+        chain=(Step("address", address.detail, address.by, restates_hop=True),) if address.by else (),
         findings=() if code is None else (Finding(code.number, address.detail),),
     )
 
@@ -536,7 +539,7 @@ def _chain(
 ) -> tuple[Step, ...]:
     steps = []
     if address.detail:
-        steps.append(Step("address", address.detail, address.by))
+        steps.append(Step("address", address.detail, address.by, restates_hop=True))
     if view is not None:
         steps += _endpoint_steps(view, address, facts)
     steps += pending_steps(key, facts)
@@ -553,14 +556,14 @@ def _chain(
         shares = steering.share_notes(key, address.addresses, announcing_nodes.layer2, facts)
     steps += (Step(SHARES, text, "/status") for text in shares)
     steps += (Step("steering", text, "/status") for text in steering.service_notes(key, address.addresses, announcing, facts))
-    last = facts.about(key).events[-1:]
-    steps += (Step("last Event", f"{event.reason}: {event.note}", event.at) for event in last)
+    for event in facts.about(key).events[-1:]:
+        steps.append(Step("last Event", f"{event.reason}: {event.note}", event.at, event.reason == "notAnnounced"))
     return tuple(steps)
 
 
 def _endpoint_steps(view: objects.Service, address: _Allocation, facts: Facts) -> Iterator[Step]:
     if facts.has_read("slices", view.key):
-        yield Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice")
+        yield Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice", restates_hop=True)
     if terminating := endpoints.terminating(view, facts):
         yield Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice")
 
@@ -593,7 +596,7 @@ def _bgp_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator
         (announcing_nodes.evidence.unverified, "; session state unknown", "ServiceBGPStatus"),
     ):
         for peer, nodes in by_peer(claims).items():
-            yield Step("BGP", f"{peer} from {', '.join(nodes)}{state}", source)
+            yield Step("BGP", f"{peer} from {', '.join(nodes)}{state}", source, restates_hop=not state)
 
 
 def _health_steps(key: str, announcing_nodes: Announcers, facts: Facts) -> Iterator[Step]:

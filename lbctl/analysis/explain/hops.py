@@ -141,7 +141,7 @@ def follow(explanation: Explanation, facts: Facts) -> PacketPath:
     notes: dict[str, list[Step]] = {}
     remarks = []
     for step in explanation.chain:
-        if _is_evidence(step) or _is_redundant_event(step, explanation):
+        if step.restates_hop or _is_redundant_event(step, explanation):
             continue
         if step.what in _HOP_OF_STEP:
             notes.setdefault(_existing(_HOP_OF_STEP[step.what], names), []).append(step)
@@ -153,18 +153,12 @@ def follow(explanation: Explanation, facts: Facts) -> PacketPath:
     return PacketPath(tuple(hops), tuple(remarks), status, summary)
 
 
-def _is_evidence(step: Step) -> bool:
-    """Return whether the text of a hop has this fact already."""
-    working_session = step.what == "BGP" and "; session" not in step.fact
-    return working_session or step.what in {"address", "endpoints"}
-
-
 def _is_redundant_event(step: Step, explanation: Explanation) -> bool:
-    """Return whether a fact is an Event that only repeats what the hops say, or what they would have said earlier."""
+    """Return whether a fact is an Event that only repeats a finding."""
     if step.what != "last Event":
         return False
     problems = (*explanation.findings, *explanation.warnings)
-    return step.fact.startswith("notAnnounced:") or any(problem.text in step.fact for problem in problems)
+    return any(problem.text in step.fact for problem in problems)
 
 
 def _later_hops(explanation: Explanation, view: Service | None, facts: Facts) -> Iterator[Hop]:

@@ -181,6 +181,6 @@ def _puts_at_risk(finding: Finding, explanation: Explanation) -> bool:
         case "LB042" | "LB046" | "LB230":
             return bool(explanation.routers)
         case "LB063":
-            return finding.text.startswith(f"pool {explanation.pool} ")
+            return finding.pool == explanation.pool
         case _:
             return not finding.nodes and finding.explains(Symptom.WRONG_HOST)

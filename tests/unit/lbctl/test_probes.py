@@ -8,7 +8,7 @@ import pytest
 
 from config.networks import NETWORKS
 from lbctl.analysis.doctor.framework import CheckResult
-from lbctl.analysis.doctor.probes import MAX_TARGETS, Probe, evaluate, plan
+from lbctl.analysis.doctor.probes import MAX_TARGETS, Omission, Probe, evaluate, plan
 from lbctl.analysis.findings import Finding
 from lbctl.commands import doctor
 from lbctl.facts.model import Facts
@@ -44,7 +44,7 @@ def test_unsupported_port_is_skipped(spec: dict[str, Any]) -> None:
     facts = a_cluster(a_service(**spec), announced("n1"))
     assert asked_for(facts) == {"n2": [("192.0.2.10", 0)]}
     (untested,) = plan(facts, NODES).left_out
-    assert untested.startswith("default/web port ")
+    assert untested.what.startswith("default/web port ")
     answer = {"replies": [RIGHT], "all_known": True, "connection": None}
     assert evaluate(facts, [("n2", Probe("default/web", "192.0.2.10", 0, "n1"), answer)], [untested]).status == "OK"
 
@@ -53,19 +53,19 @@ def test_every_tcp_port_is_tried_unless_no_endpoint_has_it() -> None:
     ports = [{"name": name, "port": port} for name, port in (("a", 80), ("b", 443), ("c", 8443))]
     facts = a_cluster(a_service(ports=ports), announced("n1"), endpoints() | {"ports": ports[:2]})
     assert asked_for(facts) == {"n3": [("192.0.2.10", 80), ("192.0.2.10", 443)]}
-    assert plan(facts, NODES).left_out == ("default/web port 8443/TCP: no endpoint has the port (LB067)",)
+    assert list(map(str, plan(facts, NODES).left_out)) == ["default/web port 8443/TCP: no endpoint has the port (LB067)"]
 
 
 def test_a_service_with_many_ports_leaves_room_for_the_others() -> None:
     many = a_service(ports=[{"name": f"p{port}", "port": port} for port in range(1, 101)])
     facts = a_cluster(many, announced("n1"), a_service("z", "192.0.2.11"), announced("n1", "z"))
     assert ("192.0.2.11", 80) in asked_for(facts)["n3"]
-    assert plan(facts, NODES).left_out == ("37 more ports: each node tests at most 32",)
+    assert list(map(str, plan(facts, NODES).left_out)) == ["37 more ports: each node tests at most 32"]
 
 
 def test_ok_excludes_bgp_only_services() -> None:
     facts = a_cluster(a_service(), announced("n1"), a_service("routed", "192.0.2.11"), announced("n1", "routed", "tor"))
-    assert plan(facts, NODES).left_out == ("default/routed: advertised only over BGP",)
+    assert list(map(str, plan(facts, NODES).left_out)) == ["default/routed: advertised only over BGP"]
 
 
 def test_ip_without_layer2_owner_is_skipped() -> None:
@@ -80,7 +80,7 @@ def test_probes_are_distributed_and_limited() -> None:
     many = [one for n in range(100) for one in (a_service(f"s{n}", f"192.0.2.{n}"), announced("n1", f"s{n}"))]
     found = plan(a_cluster(*many), NODES)
     assert {node: len(some) for node, some in found.probes.items()} == {"n2": MAX_TARGETS, "n3": MAX_TARGETS}
-    assert found.left_out == ("36 more IPs: each node tests at most 32",)
+    assert list(map(str, found.left_out)) == ["36 more IPs: each node tests at most 32"]
 
 
 def reply(mac: str, node: str | None = None) -> dict[str, Any]:
@@ -132,7 +132,7 @@ def test_owner_mac_falls_back_to_its_status() -> None:
 
 
 def test_rejected_probe_is_skipped() -> None:
-    found = evaluate(a_cluster(), [("n2", ASKED, {"refusal": "it may not"})], ["12 others"])
+    found = evaluate(a_cluster(), [("n2", ASKED, {"refusal": "it may not"})], [Omission("12 others")])
     assert (found.findings, found.known) == ((), False)
     assert found.left_out == ("12 others", "test from node n2 failed: it may not")
 

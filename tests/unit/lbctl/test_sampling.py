@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from lbctl.analysis.doctor.probes import plan, untried_connections
+from lbctl.analysis.doctor.probes import plan
 from lbctl.commands import explain
 from lbctl.facts.model import Attempt, PodPort
 from lbctl.network_probes import conclude
@@ -26,7 +26,7 @@ def run(capsys):
         answer["connection"]["counts"] = counts
         probed = conclude(facts, facts, [(node, probe, answer)], planned.left_out)
         key = probe.service
-        untried = {key: untried_connections(probed.result)}
+        untried = {key: probed.untried}
         facts = replace(facts, pod_ports={key: tried}, connections={key: probed.connections}, untried=untried)
         assert explain.render(facts, "web", "default", "json", probed.causes) == 0
         data = json.loads(capsys.readouterr().out)

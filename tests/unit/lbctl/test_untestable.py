@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from lbctl.analysis.doctor.checks import run_checks
-from lbctl.analysis.doctor.probes import evaluate, plan
+from lbctl.analysis.doctor.probes import Omission, evaluate, plan
 from lbctl.commands import doctor
 from lbctl.facts.model import Environment
 from tests.support.lbctl.clusters import a_cluster, a_pod, a_pool, a_service, an_object, announced
@@ -30,7 +30,7 @@ def test_a_bgp_service_beside_layer_2_ones_is_no_warning_but_a_failed_test_is():
     facts = a_cluster(a_service(), announced("n1"), a_service("routed", "192.0.2.11"), announced("n1", "routed", "tor"))
     left_out = plan(facts, ["n1", "n2"]).left_out
     assert evaluate(facts, PASSED, left_out).status == "OK"
-    assert evaluate(facts, PASSED, [*left_out, "node n3 did not answer"]).status == "WARN"
+    assert evaluate(facts, PASSED, [*left_out, Omission("node n3 did not answer")]).status == "WARN"
 
 
 def test_a_cluster_with_only_bgp_skips_the_probes_and_counts_that():
