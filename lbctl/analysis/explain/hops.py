@@ -94,6 +94,11 @@ class Hop:
         return "forwarding" if self.name == PROXY else self.name
 
     @property
+    def needs_connection(self) -> bool:
+        """Whether only a connection can show that it works."""
+        return self.name == PROXY or "port" in self.data
+
+    @property
     def lines(self) -> list[str]:
         """Its problems, and then what else is known."""
         lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(restated(self.findings))]
@@ -125,6 +130,12 @@ class PacketPath:
     remarks: tuple[Step, ...]
     status: str
     summary: str
+
+    @property
+    def lacks_only_connections(self) -> bool:
+        """Whether all hops passed that can be judged without a connection, and nothing hints at a fault in the others."""
+        unchecked = [hop for hop in self.hops if hop.state is State.NOT_TESTED]
+        return self.status == "PARTIAL" and all(hop.needs_connection and not hop.hint for hop in unchecked)
 
 
 def follow(explanation: Explanation, facts: Facts) -> PacketPath:

@@ -6,6 +6,7 @@ import http.client
 import threading
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from html.parser import HTMLParser
 
 import pytest
@@ -123,10 +124,15 @@ def test_data_goes_stale_when_a_refresh_hangs(site: DashboardServer) -> None:
     assert 'id="verdict" class="ok"' in get(site, "/word/")[1]
 
 
+def test_a_service_counts_what_is_not_checked_if_something_could_not_be_read() -> None:
+    said = Elements(html(replace(cluster_with(), slices=None))).said
+    assert "No fault found, but 3 not checked: forwarding, endpoints, port 80/TCP." in said
+
+
 def test_a_service_has_its_hops_and_a_warning_event_is_marked() -> None:
     warning = assigned("n1") | {"type": "Warning", "reason": "notAnnounced"}
     text = html(cluster_with(warning))
-    assert all(words in Elements(text).said for words in ("Announced by n1", "2 not checked: forwarding, port 80/TCP"))
+    assert all(words in Elements(text).said for words in ("Announced by n1", "No fault found.", "ports are not checked here"))
     assert '<span class="warn">Warning</span> notAnnounced' in text
 
 
