@@ -42,9 +42,7 @@ class Overview:
     """The state of an installation at a glance."""
 
     figures: dict[str, str]
-    """The counts of daemons, Services, pools and BGP sessions, for JSON and YAML."""
-    rows: dict[str, str]
-    """The same counts, for the text output."""
+    """The counts of daemons, Services, pools and BGP sessions."""
     findings: tuple[Finding, ...]
     """The problems that make the status FAIL."""
     pools: tuple[PoolUsage, ...]
@@ -54,6 +52,11 @@ class Overview:
     warnings: tuple[Finding, ...]
     numbers: dict[str, Numbers | None]
     """The numbers in each of the figures; None if it is unknown."""
+
+    @property
+    def rows(self) -> dict[str, str]:
+        """The figures under their titles. str.capitalize() would turn "BGP" into "Bgp"."""
+        return {name[0].upper() + name[1:]: text for name, text in self.figures.items()}
 
     def without_repeats(self) -> Overview:
         """Return the overview with one finding for each cause."""
@@ -156,14 +159,13 @@ def unverified(facts: Facts, explained: Sequence[Explanation]) -> list[str]:
 
 
 class _Count(NamedTuple):
-    """A count in two wordings. Programs parse the one for JSON, so it must not change."""
+    """A count for people, and its numbers for programs."""
 
-    json: str
     text: str
     numbers: Numbers | None
 
 
-_UNKNOWN: Final = _Count(json="unknown", text="unknown", numbers=None)
+_UNKNOWN: Final = _Count(text="unknown", numbers=None)
 
 
 def _daemon_count(facts: Facts, component: str) -> _Count:
@@ -174,7 +176,7 @@ def _daemon_count(facts: Facts, component: str) -> _Count:
         text = f"{ready}/{total} ready"
         if silent := sum(pod.ready and pod.node in facts.silent for pod in pods):
             text += f", but {silent} on a node whose speaker does not answer"
-        return _Count(json=f"{ready} of {total} ready", text=text, numbers={"total": total, "ready": ready})
+        return _Count(text=text, numbers={"total": total, "ready": ready})
 
     # The Pods could not be listed, so count the daemons whose /status was read.
     if component == "speaker":
@@ -184,7 +186,7 @@ def _daemon_count(facts: Facts, component: str) -> _Count:
     if not responding:
         return _UNKNOWN
     numbers = {"total": None, "ready": None, "responding": responding}
-    return _Count(json=f"{responding} answered", text=f"{responding} responding", numbers=numbers)
+    return _Count(text=f"{responding} responding", numbers=numbers)
 
 
 def _service_count(facts: Facts, explained: Sequence[Explanation]) -> _Count:
@@ -202,7 +204,6 @@ def _service_count(facts: Facts, explained: Sequence[Explanation]) -> _Count:
     if not facts.has_all_services:
         suffix += f" (namespace {facts.partial.name} only)"
     return _Count(
-        json=f"{total}; {allocated} with an address, {suffix}",
         text=f"{total} total, {allocated} with an external IP, {suffix}",
         numbers={"total": total, "assigned": allocated, "announced": announced, "unknown": uncertain},
     )
@@ -214,13 +215,12 @@ def _pool_count(facts: Facts, usages: Sequence[PoolUsage]) -> _Count:
         used = sum(usage.in_use for usage in usages if usage.in_use is not None)
         free = sum(usage.free for usage in usages if usage.free is not None)
         return _Count(
-            json=f"{total}; {used} addresses in use, {free} free",
             text=f"{total} total, {used} {'IP' if used == 1 else 'IPs'} in use, {free} available",
             numbers={"total": total, "in_use": used, "free": free},
         )
     if usages:
         numbers = {"total": total, "in_use": None, "free": None}
-        return _Count(json=f"{total}; usage unknown", text=f"{total} total, usage unknown", numbers=numbers)
+        return _Count(text=f"{total} total, usage unknown", numbers=numbers)
     return _UNKNOWN
 
 
@@ -231,11 +231,7 @@ def _session_count(states: Sequence[bool | None]) -> _Count:
     unknown = states.count(None)
     suffix = f", {unknown} unknown" if unknown else ""
     numbers: Numbers = {"total": total, "up": up, "unknown": unknown}
-    return _Count(json=f"{up} of {total} up{suffix}", text=f"{up}/{total} established{suffix}", numbers=numbers)
-
-
-def _upper_first(name: str) -> str:
-    return name[0].upper() + name[1:]  # str.capitalize() would turn "BGP" into "Bgp".
+    return _Count(text=f"{up}/{total} established{suffix}", numbers=numbers)
 
 
 def overview(facts: Facts, explained: Sequence[Explanation]) -> Overview:
@@ -255,8 +251,7 @@ def overview(facts: Facts, explained: Sequence[Explanation]) -> Overview:
     failures = [*installation_failures, *service_findings(explained)]
     distinct_failures = tuple(dict.fromkeys(failures))
     return Overview(
-        figures={name: count.json for name, count in counts.items()},
-        rows={_upper_first(name): count.text for name, count in counts.items()},
+        figures={name: count.text for name, count in counts.items()},
         findings=distinct_failures,
         pools=tuple(usages),
         unknown=tuple(unverified(facts, explained)),

@@ -11,8 +11,6 @@ from lbctl.analysis.explain.hops import Hop, State
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import colour_status
 
-SOURCES: Final = {"worked out here": "computed by lbctl"}
-"""The text for a source whose JSON value must stay."""
 _STATE_WIDTH: Final = max(len(state.label) for state in State)
 
 
@@ -33,7 +31,7 @@ def rows(hops: Sequence[Hop], remarks: Sequence[Step], width: int, *, wide: bool
 
 
 def _note(step: Step, *, wide: bool) -> str:
-    source = f" ({SOURCES.get(step.by, step.by)})" if wide else ""
+    source = f" ({step.by})" if wide else ""
     return f"{step.what}: {step.fact}{source}"
 
 

@@ -35,7 +35,7 @@ def test_a_dual_stack_service_answers_on_both_ips_and_sees_the_client_ip(cluster
 
 def test_lbctl_reaches_every_daemon_through_port_forward(cluster: Cluster) -> None:
     status = json.loads(cluster.lbctl("status", "-o", "json").stdout)
-    assert (status["controllers"], status["speakers"], status["unread"]) == ("1 of 1 ready", "3 of 3 ready", [])
+    assert (status["controllers"], status["speakers"], status["unread"]) == ("1/1 ready", "3/3 ready", [])
     ip = cluster.external_ip("web")
     explained = cluster.lbctl("explain", "svc/web")
     assert explained.returncode == 0, explained.stdout + explained.stderr

@@ -360,7 +360,7 @@ def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Pr
         return replace(address, reason="NO_CONTROLLER", detail=no_controller(facts), by="Pods")
     planned = prediction.allocated.get(ServiceKey(key))
     if facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
-        return replace(address, reason=planned.reason.value, detail=planned.detail, by="worked out here")
+        return replace(address, reason=planned.reason.value, detail=planned.detail, by="computed by lbctl")
     return replace(address, reason="UNDECIDED", detail="the controller has not allocated one yet")
 
 

@@ -75,7 +75,7 @@ async def test_wait_prints_each_step_of_a_rollout_and_ends_with_it(cluster, caps
     await printed("speakers: 1 of 1 updated, 0 ready")
     await cluster.set_status(DAEMON_SETS, "speaker", **ONE_SPEAKER)
     assert await waiting == 0
-    assert json.loads(capsys.readouterr().out)["speakers"] == "1 of 1 ready"
+    assert json.loads(capsys.readouterr().out)["speakers"] == "1/1 ready"
     assert "controllers: 0 of 1 updated, 1 ready" in lines
     assert len(lines) == len(set(lines))
 
@@ -143,7 +143,7 @@ async def test_the_speaker_of_a_node_that_returns_meanwhile_is_waited_for(cluste
     assert not waiting.done()
     await cluster.set_status(PODS, "speaker", **READY)
     await waiting
-    assert json.loads(capsys.readouterr().out)["speakers"] == "1 of 1 ready"
+    assert json.loads(capsys.readouterr().out)["speakers"] == "1/1 ready"
 
 
 async def test_a_reader_waits_for_the_pods_and_is_told_so(cluster, capsys):

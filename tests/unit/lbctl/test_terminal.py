@@ -104,7 +104,7 @@ def test_status_says_that_a_ready_pod_is_on_a_silent_node(lbctl):
 
 def test_status_has_numbers_beside_its_prose(lbctl):
     data = json.loads(lbctl("status -o json", cluster_with()))
-    assert data["Services"] == "1; 1 with an address, 1 announced"
+    assert data["Services"] == "1 total, 1 with an external IP, 1 announced"
     assert data["counts"]["Services"] == {"total": 1, "assigned": 1, "announced": 1, "unknown": 0}
     assert data["counts"]["speakers"] == {"total": 3, "ready": 3}
     assert json.loads(lbctl("status -o json", a_cluster(unread="Service")))["counts"]["Services"] is None
