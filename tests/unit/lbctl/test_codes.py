@@ -17,6 +17,7 @@ SUCCESS = {
     Allocation.TAKES_OVER,
     Announcement.WON_ELECTION,
     Announcement.LOST_ELECTION,
+    Announcement.KEPT_IN_RESTART,
     Announcement.BGP_OFFERED,
     Announcement.BGP_ANNOUNCED,
 }
