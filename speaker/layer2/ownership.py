@@ -134,10 +134,6 @@ class Ownership:
         """Return the IPs for which an interface replies, including those that their successor has yet to announce."""
         return list(self._engine.active_on(interface))
 
-    def shared_segments(self) -> list[tuple[Link, Link]]:
-        """Return the pairs of interfaces that are known to be in one segment."""
-        return self._engine.shared_segments()
-
     def take_conflict_reports(self) -> Sequence[ConflictReport]:
         """Return and clear the pending conflict reports."""
         taken, self._conflict_reports = self._conflict_reports, []

@@ -52,20 +52,6 @@ def forwarding(interface: str, read: ReadSysctl) -> Mapping[str, bool | None]:
     }
 
 
-def arp_flux(shared_segments: Iterable[tuple[Link, Link]], read: ReadSysctl) -> list[tuple[str, str]]:
-    """Return each interface for whose IPv4 address the kernel also answers on another, and that other one."""
-
-    def answers_for_all(name: str) -> bool:
-        guards = ("arp_ignore", "arp_filter", "rp_filter")
-        return all(read(IPV4_SETTINGS / scope / guard) == 0 for scope in ("all", name) for guard in guards)
-
-    return sorted(
-        (link.name, other.name)
-        for link, other in shared_segments
-        if link.mac != other.mac and any(subnet.version == 4 for subnet in link.subnets) and answers_for_all(other.name)
-    )
-
-
 def _is_on(value: int | None) -> bool | None:
     return None if value is None else value != 0
 

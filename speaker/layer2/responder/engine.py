@@ -125,14 +125,6 @@ class ResponderEngine:
             if name in allowed and not self._is_held(address) and self._segments.active(name, address, allowed).name == name:
                 yield address
 
-    def shared_segments(self) -> list[tuple[Link, Link]]:
-        """Return the pairs of this node's interfaces that are known to be in the same layer 2 segment."""
-        return [
-            (link, self._links[other])
-            for name, link in self._links.items()
-            for other in self._segments.shared_with(name) & self._links.keys()
-        ]
-
     def unusable_links(self) -> Mapping[InterfaceName, str]:
         """The links on which no socket could be opened, with the reason; retried when the link changes, and after a while."""
         return {name: why for name, (_, why) in self._unusable.items()}

@@ -39,7 +39,7 @@ def test_doctor_names_the_nodes_on_which_it_does_not_work() -> None:
         ([OFF, OFF], "SKIP", ""),
         ([WORKS, SILENT], "UNKNOWN", "no report from n2"),
         ([SILENT, SILENT], "UNKNOWN", "no report from n1, n2"),
-        ([WORKS, UNTESTED], "UNKNOWN", "n2: steering tests are turned off"),
+        ([WORKS, UNTESTED], "UNKNOWN", "n2: no answer through the tunnel yet from n1"),
         ([WORKS, PRESUMED], "UNKNOWN", "n2: no trace has arrived"),
         ([WORKS, OFF], "WARN", "on n2: the speaker runs without --traffic-steering"),
         ([FAILS, SILENT], "WARN", "on n1: no NET_ADMIN"),
@@ -53,7 +53,7 @@ def test_doctor_needs_evidence_for_ok(speakers: list[str], status: str, said: st
         FAILS: {"problem": "no NET_ADMIN"},
         OFF: None,
         PRESUMED: {"presumed": "no trace has arrived"},
-        UNTESTED: {"untested": "steering tests are turned off"},
+        UNTESTED: {"untested": "no answer through the tunnel yet from n1"},
     }
     statuses = facts(**{node: reports[one] for node, one in nodes.items() if one != SILENT}).status_documents
     (result,) = (
