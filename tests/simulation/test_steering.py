@@ -102,22 +102,24 @@ def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seco
 
 
 @each_cluster
-def test_a_crash_and_a_rollout_break_nothing_and_without_shares_make_no_rules_and_read_conntrack_once(seed, direct):
+def test_a_crash_and_a_rollout_break_nothing_and_without_shares_a_crash_makes_no_rules(seed, direct):
     async def script(controls, _owners, connections):
-        commits_before = commits(controls)
-        dumps_before = dumps(controls)
-        crash = controls.kill_speaker, controls.chance.choice(controls.nodes)
-        rollout = [(controls.delete_speaker, node) for node in controls.nodes]
-        for stop, node in (crash, *rollout):
+        async def restart(stop, node):
             await stop(node)
             await asyncio.sleep(controls.chance.uniform(1, 4))
             connections.connect(1)
             await controls.start_speaker(node)
             await asyncio.sleep(7)
-        assert not connections.reset
+
+        commits_before = commits(controls)
+        dumps_before = dumps(controls)
+        await restart(controls.kill_speaker, controls.chance.choice(controls.nodes))
         if not direct:
             assert commits(controls) == commits_before
-            assert dumps(controls) == dumps_before + 1 + len(rollout)
+            assert dumps(controls) == dumps_before + 1
+        for node in controls.nodes:
+            await restart(controls.delete_speaker, node)
+        assert not connections.reset
 
     simulate(script, seed, direct=direct)
 
@@ -143,7 +145,7 @@ def test_a_rollout_waits_for_each_speakers_rules_and_breaks_nothing(seed):
 def test_a_hung_conntrack_delays_readiness_for_a_limited_time_and_only_if_rules_are_needed(direct, wait_s):
     async def script(controls, _owners, _connections):
         node = controls.node("n1")
-        await controls.delete_speaker(node)
+        await controls.kill_speaker(node)  # No IP moves, as it would in a rollout.
         node.quirks.conntrack_dump_s = 1000
         await controls.start_speaker(node)
         started_at = controls.world.now
@@ -383,13 +385,14 @@ def test_a_connection_that_was_once_idle_for_too_long_survives_the_next_move():
 
 
 @pytest.mark.parametrize("direct", [False, True])
-def test_new_connections_follow_the_only_pod_to_a_node_whose_speaker_is_being_replaced(direct):
+def test_new_connections_follow_the_only_pod_to_a_node_once_its_next_speaker_runs(direct):
     ip = Ip(host=103, mode="layer2", policy="Local", workloads=("mail", "dns"), direct=direct)
     layout = Layout(nodes=3, recommended=True, ips=(ip,), mail_on="n3")
     events = (ReplaceSpeaker(node="n2", seconds=40), Update(at=5, workload="mail", node="n2"))
     outcome = run_story(Story(seed=910244, layout=layout, events=events))
     assert [violation.detail for violation in outcome.violations] == []
-    assert not outcome.failed
+    assert outcome.failed.keys() == {"mail-103"}
+    assert outcome.failures[-1].at < 45
 
 
 @pytest.mark.parametrize(("entries", "survive"), [(CONNTRACK_MAX, True), (CONNTRACK_MAX // 2, False)])

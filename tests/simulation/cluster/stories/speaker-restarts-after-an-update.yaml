@@ -2,7 +2,7 @@ about: A speaker restarts just after a Pod has moved to its node. The IP goes ba
 seed: 85
 layout:
   nodes: 3
-  recommended: false
+  recommended: true
   ips:
   - host: 79
     mode: layer2

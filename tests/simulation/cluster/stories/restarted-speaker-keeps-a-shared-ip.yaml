@@ -2,7 +2,7 @@ about: While a speaker restarts in the same Pod, a shared IP moves to a node tha
 seed: 225
 layout:
   nodes: 3
-  recommended: false
+  recommended: true
   ips:
   - host: 116
     mode: layer2

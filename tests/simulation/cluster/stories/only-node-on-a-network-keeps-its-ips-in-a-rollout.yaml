@@ -1,8 +1,8 @@
-about: The speaker is replaced on the only node that is on a second network, so no stand-in can answer there.
+about: The speaker is replaced on the only node that is on a second network, so its kernel must answer there.
 seed: 45638
 layout:
   nodes: 3
-  recommended: false
+  recommended: true
   ips:
   - host: 93
     mode: bgp-graceful
