@@ -20,10 +20,12 @@ from typing import Final
 
 from config.model import IPAddress, NodeName
 from speaker.bgp.advertising import eligibility
+from speaker.decide import election
+from speaker.decide.election import Ineligible
 from speaker.decide.evidence import Evidence
 from speaker.decide.health import Steers, peer_id
 from speaker.decide.shares import NO_RETURN_ROUTE
-from speaker.decide.world import TrafficPolicy
+from speaker.decide.world import Node, Service, TrafficPolicy
 from speaker.forwarding.bgp.inputs import ShareInputs
 
 _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
@@ -86,7 +88,7 @@ def _require_eligibility(candidates: _Candidates, address: IPAddress, inputs: Sh
     candidates.require(lambda node: node in inputs.cluster.health, "its speaker is down, or not in the memberlist cluster")
     candidates.require(lambda node: inputs.is_on_segment(node, address.version), ELSEWHERE)
     candidates.require(lambda node: node not in serve_too_few, _LACKS_SHARERS)
-    candidates.require(lambda node: _unadvertised(node, inputs) < len(inputs.services), "it is excluded or not selected")
+    candidates.require(lambda node: _unserved(node, inputs) < len(inputs.services), "it is excluded or not selected")
 
 
 def _prefer_working_nodes(candidates: _Candidates, address: IPAddress, inputs: ShareInputs) -> None:
@@ -96,7 +98,8 @@ def _prefer_working_nodes(candidates: _Candidates, address: IPAddress, inputs: S
         return sum(_evidence(node, inputs).is_unplugged(link.subnets) for link in inputs.links)
 
     candidates.prefer(dead_links, "its interface to a router has no carrier")
-    candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
+    if inputs.needs_route:
+        candidates.prefer(lambda node: not _reaches_router(node, inputs), "it has no BGP session with the router")
     candidates.prefer(lambda node: inputs.cluster.health[node].penalty(address), "it is unhealthy")
 
 
@@ -106,7 +109,7 @@ def _prefer_full_service(candidates: _Candidates, inputs: ShareInputs) -> None:
     # For each node: how many of the Services have only terminating endpoints there, or endpoints that lack a port.
     terminating = Counter(node for service in local_services for node in service.terminating_nodes)
     incomplete = Counter(node for service in local_services for node in service.incomplete_nodes)
-    candidates.prefer(lambda node: _unadvertised(node, inputs), _LACKS_SHARERS)
+    candidates.prefer(lambda node: _unserved(node, inputs), _LACKS_SHARERS)
     candidates.prefer(lambda node: terminating[node], "its endpoints are terminating")
     candidates.prefer(lambda node: incomplete[node], "its endpoints do not serve all ports")
 
@@ -130,9 +133,18 @@ def _evidence(node: NodeName, inputs: ShareInputs) -> Evidence:
     return inputs.cluster.health[node].evidence or Evidence()
 
 
-def _unadvertised(node: NodeName, inputs: ShareInputs) -> int:
-    """Return how many of the Services a node advertises to no router. Each example stands for `count` Services."""
-    return sum(count for service, count in inputs.examples if not eligibility.listed_peers(service, inputs.cluster, node))
+def _unserved(node: NodeName, inputs: ShareInputs) -> int:
+    """Return how many of the Services a node may not serve. Each example stands for `count` Services."""
+    return sum(count for service, count in inputs.examples if not _may_serve(service, node, inputs))
+
+
+def _may_serve(service: Service, node: NodeName, inputs: ShareInputs) -> bool:
+    cluster = inputs.cluster
+    if inputs.needs_route:
+        return bool(eligibility.listed_peers(service, cluster, node))
+    node_check = election.check_node(cluster.nodes.get(node, Node(node)), cluster)
+    service_check = election.check_service(service, node, election.node_ips(service, cluster))
+    return not isinstance(node_check, Ineligible) and not isinstance(service_check, Ineligible)
 
 
 def _preempt_rank(node: NodeName, inputs: ShareInputs) -> int:

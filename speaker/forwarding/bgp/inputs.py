@@ -32,6 +32,8 @@ class ShareInputs(msgspec.Struct, frozen=True):
     """`services`, grouped by how they are advertised: one Service of each group, with the group's size."""
     links: tuple[Link, ...]
     """This node's interfaces to the routers."""
+    needs_route: bool = True
+    """Whether a node must advertise a Service to serve it."""
 
     def subnets_by_link(self, version: int) -> list[list[Network]]:
         """Return the subnets of an IP version, for each of `links` that has some."""
