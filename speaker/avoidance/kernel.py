@@ -177,7 +177,8 @@ class AvoidanceKernel:
 
     async def _delete_flows(self) -> None:
         """Delete only flows whose redirect is loaded. Otherwise their next packet could go to the same endpoint."""
-        avoided_by_rules = self._wanted.to_delete & self.redirects_loaded.all_flows.keys()
+        redirected = set(self.redirects_loaded.all_flows)  # Comparing with its keys() would hash each IP again.
+        avoided_by_rules = self._wanted.to_delete & redirected
         due = avoided_by_rules - self._wanted.deleted
         if due:
             await self._conntrack.delete_flows(due)

@@ -11,7 +11,6 @@ The other fields adjust the rules, or explain the result in logs, Events and /st
 
 from __future__ import annotations
 
-from itertools import chain
 from typing import TypeAlias
 
 import msgspec
@@ -106,7 +105,8 @@ class Redirects(msgspec.Struct):
     @property
     def all_flows(self) -> dict[FlowGroup, NodeName]:
         """The flows to avoided endpoints, through Services or directly to Pod IPs, each with the endpoint's node."""
-        return dict(chain(self.flows.items(), self.cluster_ips.flows.items(), self.pods.flows.items()))
+        # Merging the dicts themselves hashes no IP again. mypy does not widen their key types.
+        return {**self.flows, **self.cluster_ips.flows, **self.pods.flows}  # type: ignore[dict-item]
 
     def still_valid(self, wanted: Redirects) -> bool:
         """Return whether there are redirects, and all lead only to endpoints that `wanted` has too."""
