@@ -17,6 +17,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
+import msgspec
+
 from speaker.decide.buckets import BucketSet
 from speaker.decide.promises import FORWARD_TO_LOST_S
 
@@ -41,8 +43,7 @@ class DrainFault(Enum):
     """Its conntrack table is full, so it drops new flows. Its TCP connections drain as usual."""
 
 
-@dataclass(slots=True)
-class PeerDrain:
+class PeerDrain(msgspec.Struct, gc=False):  # There may be one for each node and IP, which would prolong garbage collections.
     """The state of another node that still serves old connections to an IP, but gets no new ones."""
 
     since: float
