@@ -15,10 +15,10 @@ Shares are computed for a Service, but apply to an IP, which several Services ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -29,8 +29,12 @@ from metallb_py.status.steering import DirectReturnStatus
 from speaker.decide.backlog import batch_size
 from speaker.decide.plan import NAMED_MAX, Plan
 from speaker.decide.shares import NO_RETURN_ROUTE, Shares, interned
-from speaker.decide.world import Service, World
+from speaker.decide.sharing import is_shared
+from speaker.decide.world import Service, TrafficPolicy, World
 from speaker.forwarding.service_shares import NO_SHARES, ServiceShares, shares_of
+
+BULK_FACTOR: Final = 5
+"""How many Services that share one computation cost as much as one that needs its own."""
 
 
 class _ServicesOnIp(msgspec.Struct):
@@ -74,6 +78,8 @@ class DirectReturn:
         """The shares of each IP. The mapping, and each value, stays the same object until its content changes."""
         self.pending: dict[ServiceKey, None] = {}
         """The Services whose shares may be out of date, as an ordered set."""
+        self.is_in_bulk = False
+        """Whether most Services of the last batch shared one computation, and another batch follows at once."""
         self._plan = plan
         self._is_ready = is_ready
         self.warn = warn
@@ -98,11 +104,24 @@ class DirectReturn:
             self.pending |= dict.fromkeys((*self._by_service, *annotated))
         just_decided = dict.fromkeys(filter(self._is_relevant, decided or ()))
         self.pending |= just_decided  # If one Service raises an exception below, the rest remain pending.
-        oldest_pending = dict.fromkeys(islice(self.pending, batch_size(len(world.cluster.nodes))))
+        size = batch_size(len(world.cluster.nodes))
+        oldest_pending = dict.fromkeys(self._next_batch(size))
         for key in just_decided | oldest_pending:
             del self.pending[key]
             self._update(key)
         self._merge_ips()
+        self.is_in_bulk = len(oldest_pending) > 2 * size and bool(self.pending)
+
+    def _next_batch(self, size: int) -> Iterator[ServiceKey]:
+        """Yield the oldest pending Services: `size` of them, or more if they share one computation."""
+        room = size * BULK_FACTOR
+        for key in self.pending:
+            if room <= 0:
+                return
+            yield key
+            service = self._world.services.get(key)
+            is_divided_alike = service and service.policy is TrafficPolicy.CLUSTER and not is_shared(service, self._world)
+            room -= 1 if is_divided_alike else BULK_FACTOR
 
     def _is_relevant(self, key: ServiceKey) -> bool:
         """Return whether a Service asks for direct server return, or did at its last update."""

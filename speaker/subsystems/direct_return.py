@@ -37,6 +37,11 @@ class DirectReturnSubsystem:
         """
         return _NO_SHARES if self._part is None else self._part.shares
 
+    @property
+    def is_in_bulk(self) -> bool:
+        """Whether many more shares are about to follow, in a few quick batches."""
+        return self._part is not None and self._part.is_in_bulk
+
     def has_work(self) -> bool:
         """Return whether the division of some Service's connections among the nodes has yet to be recomputed."""
         return self._part is not None and bool(self._part.pending)

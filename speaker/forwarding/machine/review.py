@@ -12,6 +12,7 @@ With route failover, every Service has rings, so a step must not visit them all.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable
 from functools import cache
 from itertools import islice
@@ -54,6 +55,8 @@ class Review:
         self._liveness: dict[NodeName, Hashable] = {}
         """The state in which the draining IPs were reviewed, of each node in their rings."""
         self._was_cut_off = False
+        self._fault_times: drain_expiry.FaultTimes = {}
+        """Kept until no IP is stale. So a node's grace periods end together for all IPs, and need only one load of rules."""
 
     @property
     def policies(self) -> Policies:
@@ -76,13 +79,14 @@ class Review:
         self._follow_deadlines(now)
 
         with_new_fault = set()
+        fault_times = defaultdict(lambda: now, self._fault_times)
         intern_once = cache(interned)  # It saves comparing each policy with an equal one in depth.
         for address in list(islice(placement.stale, IPS_PER_STEP)):
             rings = placement.rings.get(address)
             due_at = math.inf if rings is None else rings.expire_polls(now)
             if rings is not None and rings.is_draining:
                 shares = placement.shares.get(address)
-                if drain_expiry.follow_faults(address, rings, shares, peers, now, cut_off=cut_off):
+                if drain_expiry.follow_faults(address, rings, shares, peers, fault_times, cut_off=cut_off):
                     with_new_fault.add(address)
                 due_at = min(due_at, drain_expiry.expire(peers.world.me, rings, shares, peers, now))
 
@@ -93,10 +97,13 @@ class Review:
             _put(self._due_at, address, due_at if has_deadline else None)
             self._file_drains(address, rings, peers)
             del placement.stale[address]
+        self._fault_times = fault_times if placement.stale else {}
         return with_new_fault
 
     def _follow_deadlines(self, now: float) -> None:
         """Mark the IPs as stale whose deadline has come. Each is marked only once, although it may wait for many steps."""
+        if now < min(self._due_at.values(), default=math.inf):
+            return
         due = [ip for ip, due_at in self._due_at.items() if now >= due_at]
         self._placement.mark_stale(due)
         for address in due:
