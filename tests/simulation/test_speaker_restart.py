@@ -113,9 +113,12 @@ def test_without_traffic_steering_a_shared_ip_moves_at_once():
 def test_the_kernel_of_the_only_node_answers_unless_the_speaker_has_lost_its_permissions(uninstalls):
     async def script(controls):
         await controls.wait_for_pods()
-        if uninstalls:
-            controls.cluster.api.forbidden.append(f"/api/v1/namespaces/{SYSTEM}/pods/{controls.node('n1').speaker.pod.name}")
-        n1 = await delete_first_speaker(controls)
+        await asyncio.sleep(10)
+        n1 = controls.node("n1")
+        if uninstalls:  # Helm deletes the DaemonSet first.
+            own_pod = f"/api/v1/namespaces/{SYSTEM}/pods/{n1.speaker.pod.name}"
+            controls.world.after(0.7, controls.cluster.api.forbidden.append, own_pod)
+        await controls.delete_speaker(n1)
         assert answering(controls, EVERYWHERE) == (set() if uninstalls else {"kernel of n1"})
         assert (n1.kernel_answers is None) == uninstalls
 
