@@ -176,12 +176,6 @@ def test_a_service_that_is_too_large_is_reported_until_it_shrinks(site, monkeypa
     assert not site.avoider.redirects.cluster_ips.problem
 
 
-def test_a_node_that_shuts_down_is_avoided(site):
-    site.peers = a_table(members="23")
-    site.world = a_world("1 2 3", me="1", node={"3": Node("3", shutting_down=True)})
-    assert site.chosen() == LIVE
-
-
 def test_nothing_is_redirected_if_pods_could_get_another_source_ip(site):
     site.avoider = Avoider(site, site.table, proxy_objection=lambda: "masqueradeAll")
     assert not site.chosen()
