@@ -25,6 +25,7 @@ from speaker.health.own_link import OwnLink
 from speaker.health.ping_loss import PingLoss
 from speaker.health.tally import Loss
 from speaker.health.witness_requests import WitnessRequests
+from speaker.layer2.arp_budget import ArpBudget
 
 STARVATION_LASTS_S: Final = 15.0
 """How long a report of CPU starvation counts. memberlist repeats its event sooner than this, for as long as it holds."""
@@ -40,7 +41,11 @@ class Reliability:
     """
 
     def __init__(
-        self, exchange: HealthExchange, open_sockets: Callable[[], DataPathSockets], on_change: Callable[[], None]
+        self,
+        exchange: HealthExchange,
+        open_sockets: Callable[[], DataPathSockets],
+        budget: ArpBudget,
+        on_change: Callable[[], None],
     ) -> None:
         self.impairments: Mapping[ImpairmentKind, Impairment] = {}
         self.memberlist_has_carrier = True
@@ -51,7 +56,7 @@ class Reliability:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._own_link = OwnLink(self._loop.time())
-        self.requests = WitnessRequests(self._own_link, self._membership.peers, open_sockets, self._update)
+        self.requests = WitnessRequests(self._own_link, self._membership.peers, open_sockets, budget, self._update)
         self._memberlist_link: InterfaceName | None = None
 
         # What memberlist shows is only reported.

@@ -62,6 +62,10 @@ class WitnessLog:
                 result.tally = Tally(answered=1)
                 return
 
+    def held_back(self, seconds: float) -> None:
+        """Record that the next requests have waited for the budget of ARP frames. That time does not count as silence."""
+        self._first_miss_at += seconds
+
     def interrupt(self) -> None:
         """Reset outage detection because probing of the routers pauses, so that the gap does not count as silence."""
         self.is_silent = False

@@ -15,12 +15,14 @@ from typing import Final
 from config.model import InterfaceName, IPAddress
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.peer_table import PeerTable
+from speaker.health.datapath.paced_sending import send_round
 from speaker.health.datapath.probe_sockets import DataPathSockets
 from speaker.health.datapath.probes import Resolve
 from speaker.health.datapath.targets import ProbeGroup
 from speaker.health.link_load import LinkLoad
 from speaker.health.own_link import OwnLink, WitnessPace
 from speaker.health.witnesses import Witness
+from speaker.layer2.arp_budget import ArpBudget
 
 FULL_PACE_NODES: Final = 20
 """The largest cluster in which routers are probed at the full rate.
@@ -37,12 +39,18 @@ class WitnessRequests:
     """
 
     def __init__(
-        self, own_link: OwnLink, peers: PeerTable, open_sockets: Callable[[], DataPathSockets], on_round: Callable[[], None]
+        self,
+        own_link: OwnLink,
+        peers: PeerTable,
+        open_sockets: Callable[[], DataPathSockets],
+        budget: ArpBudget,
+        on_round: Callable[[], None],
     ) -> None:
         self.witnesses: Sequence[Witness] = ()
         self._own_link = own_link
         self._peers = peers
         self._open_sockets = open_sockets
+        self._budget = budget
         self._on_round = on_round
         self._now = asyncio.get_running_loop().time
         self._must_ask = asyncio.Event()
@@ -74,15 +82,18 @@ class WitnessRequests:
         macs: dict[IPAddress, bytes] = {}
         loads: defaultdict[InterfaceName, LinkLoad] = defaultdict(LinkLoad)
         while asked := self.witnesses:
-            sent_at = self._now()
-            pace = self._own_link.pace(sent_at)
+            due_at = self._now()
+            pace = self._own_link.pace(due_at)
             if pace is WitnessPace.RESTING:
                 return
             for link in {witness.link for witness in asked}:
-                loads[link.name].observe(sockets.counters(link), sent_at)
+                loads[link.name].observe(sockets.counters(link), due_at)
 
             # After a miss, the request is a broadcast: the router may have another MAC address now.
-            sockets.send([_request(witness, macs.get(witness.address)) for witness in asked])
+            requests = [_request(witness, macs.get(witness.address)) for witness in asked]
+            await send_round(sockets, requests, self._budget)
+            sent_at = self._now()
+            log.held_back(sent_at - due_at)
             await asyncio.sleep(self._interval_s(pace))
             replies = sockets.collect()
             macs = replies.macs

@@ -12,10 +12,7 @@ from speaker.decide.world import Link, World
 from speaker.health.datapath import targets
 
 WITNESSES_MAX: Final = 2
-"""The most routers that a node probes.
-
-Each gets up to five requests a second, and ARP inspection commonly shuts a port at 15.
-"""
+"""The most routers that a node probes. Each gets up to five requests a second, as far as the ARP budget allows."""
 
 
 class Witness(NamedTuple):

@@ -20,6 +20,7 @@ from speaker.decide.plan import Decision, Plan
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.membership import Membership
 from speaker.gossip.sticky import StickyTable
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.defense import Claim, ConflictReport, Defend, Defense, Effect, OwnershipLost
 from speaker.layer2.handover import WAIT_S, AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
 from speaker.layer2.responder import engine
@@ -84,6 +85,7 @@ class Ownership:
         dirty: asyncio.Event,
         open_socket: sockets.OpenSocket = sockets.PacketSocket,
         *,
+        budget: ArpBudget,
         repeat_s: float = 0,
         moves: MoveListener | None = None,
         is_delayed: Callable[[IPAddress], bool] = lambda _: False,
@@ -104,6 +106,7 @@ class Ownership:
             on_change=dirty.set,
             before_announcing=self._before_announcing,
             is_held=is_delayed,
+            budget=budget,
             repeat_s=repeat_s,
         )
         self.handover = Handover()

@@ -120,7 +120,7 @@ class Metrics:
         received = "ARP and NDP requests received for IPs that this node announces."
         self._received = PlainCounter("metallb_layer2_requests_received", received, "ip", registry)
         self._responses = PlainCounter("metallb_layer2_responses_sent", "ARP and NDP replies sent.", "ip", registry)
-        sent = "Gratuitous announcements sent, per interface and round: two ARP frames or one Neighbor Advertisement."
+        sent = "Gratuitous announcements sent, per interface and round: up to two ARP frames, or a Neighbor Advertisement."
         self._gratuitous = PlainCounter("metallb_layer2_gratuitous_sent", sent, "ip", registry)
         claimed = (
             "Disputed claims to an IP of this node by a host that is not a speaker (IP conflicts), "

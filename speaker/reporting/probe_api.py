@@ -21,6 +21,7 @@ from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.store import Store
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.decide.world import Speakers, World
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership
 from speaker.layer2.probe import policy
@@ -45,6 +46,7 @@ class ProbeApi:
         world: Callable[[], World],
         speakers: Callable[[], Speakers],
         log: Logger,
+        budget: ArpBudget,
         open_socket: OpenSocket = PacketSocket,
     ) -> None:
         self._services = services
@@ -59,6 +61,7 @@ class ProbeApi:
         self._prober = AddressProber(
             DIAGNOSTIC_SCHEDULE,
             log,
+            budget=budget,
             macs=lambda: {link.name: link.mac for link in links.links},
             ignored=lambda: {link.mac for link in links.links},
             on_result=self._on_result,

@@ -6,6 +6,7 @@ which a strict router ignores, so the speaker then refreshes the entry.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -16,6 +17,7 @@ from config.model import IPAddress
 from metallb_py.kernel.netlink.routing import NUD_NOARP, NUD_PERMANENT, NUD_REACHABLE, NUD_STALE, Neighbor
 from metallb_py.kernel.packets import arp, bpf, ndp, sockets
 from speaker.decide.health import GatewayState
+from speaker.layer2.arp_budget import RETRY_S, ArpBudget
 from speaker.return_path.contact import Contact, Sign
 from speaker.return_path.paths import ReturnPath
 
@@ -30,7 +32,8 @@ _PERIOD: Final = {4: 1, 6: 3}
 class Gateway:
     """Monitors the gateway of a return path by ARP or NDP, until close(). Raises OSError if the interface is gone."""
 
-    def __init__(self, path: ReturnPath) -> None:
+    def __init__(self, path: ReturnPath, budget: ArpBudget) -> None:
+        self._budget = budget
         self.contact = Contact(_PERIOD[path.gateway.version])
         self.entry = Neighbor(*path.next_hop)
         self._sockets: dict[Sign, socket.socket] = {}
@@ -72,6 +75,10 @@ class Gateway:
             signs.add(Sign.CONFIRMED)
         if len(answered_macs) < len(reported_macs):
             signs.add(Sign.UNCONFIRMED)
+        # The round waits for a frame before it counts a request. Otherwise one that was held back would be a miss.
+        now = asyncio.get_running_loop().time
+        while path.gateway.version == 4 and not self._budget.take_in_turn(self, [path.link.name], now()):  # noqa: ASYNC110
+            await asyncio.sleep(RETRY_S)
         sender = find_sender(path)  # Only now, because an external IP may have moved meanwhile.
         sends_request = self.contact.round(signs, can_ask=sender is not None)
         if sends_request and sender is not None:

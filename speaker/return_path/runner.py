@@ -17,6 +17,7 @@ from metallb_py.status.host import GatewayProblem, IpRange, ReturnPathsStatus, R
 from speaker.decide.health import OFF_LINK, Check, Fault, GatewayState
 from speaker.decide.world import World
 from speaker.layer2 import vlans
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host.reverse_path import rp_filter
 from speaker.return_path import gateway, paths, strict_filter
 from speaker.return_path.kernel import ReturnPathKernel
@@ -54,8 +55,10 @@ class ReturnPaths:
         publish: Callable[[Mapping[Fault, GatewayState]], None],
         host: HostKernel,
         settled: asyncio.Event,
+        budget: ArpBudget,
     ) -> None:
         self.settled = settled
+        self._budget = budget
         self.world_changed = asyncio.Event()
         self._world = world
         self._warn = warn
@@ -153,7 +156,7 @@ class ReturnPaths:
     async def _follow_gateway(self, path: ReturnPath) -> None:
         router = self._gateways.get(_key(path))
         if router is None:
-            router = gateway.Gateway(path)
+            router = gateway.Gateway(path, self._budget)
             self._gateways[_key(path)] = router
         await router.refresh(path, self._sender)
         resolved = await router.entry.is_resolved()

@@ -12,6 +12,7 @@ from metallb_py.kube.error_isolation import Failures
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.plan import Plan
 from speaker.edges import Edges
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host.links import LinkWatch
 from speaker.reporting.metrics import Metrics
 from speaker.settings import Settings
@@ -38,5 +39,6 @@ class Context:
         """Set this after any change, to wake the reconcile loop."""
         self.links = LinkWatch(self.dirty, self.log, edges.links)
         """Follows this node's network interfaces and their addresses."""
+        self.arp_budget = ArpBudget()
         self.plan = Plan()
         """The layer 2 decisions in effect."""

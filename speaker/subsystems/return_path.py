@@ -76,6 +76,7 @@ class ReturnPathSubsystem(Follower):
                 self._publish,
                 self._context.edges.kernel,
                 self._settled,
+                self._context.arp_budget,
             )
         return self._part
 

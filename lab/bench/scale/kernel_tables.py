@@ -28,6 +28,7 @@ from metallb_py.status.host import AsymmetricRange
 from metallb_py.telemetry.log import get_logger
 from speaker import settings
 from speaker.decide.world import Cluster, Node, World
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host import asymmetry
 from speaker.layer2.host.links import LinkWatch
 from speaker.return_path.runner import ReturnPaths
@@ -79,7 +80,7 @@ async def _routes(count: int, *, burst: bool) -> str:
         await paths.settled.wait()
         return await asymmetry.find(world(), LINUX)
 
-    paths = ReturnPaths(world, options.return_path, print, lambda _: (), lambda _: None, LINUX, asyncio.Event())
+    paths = ReturnPaths(world, options.return_path, print, lambda _: (), lambda _: None, LINUX, asyncio.Event(), ArpBudget())
     asymmetric = asyncio.create_task(find_asymmetric_routes())
     ends_at = time.monotonic() + ROUTES_S
     result = await _measure(

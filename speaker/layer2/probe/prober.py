@@ -12,6 +12,7 @@ from metallb_py.kernel.packets import arp, ndp
 from metallb_py.kernel.packets.sockets import Key, Listeners, OpenSocket, PacketSocket, Protocol
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log_protocol import Logger
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.probe.arp_probe import Effect, ProbeResult, ProbeSchedule, ProbeScheduler, SendProbe
 from speaker.layer2.responder.engine import PRECISE_FILTER_MAX
 
@@ -30,12 +31,13 @@ class AddressProber:
         schedule: ProbeSchedule,
         log: Logger,
         *,
+        budget: ArpBudget,
         macs: Callable[[], Mapping[InterfaceName, bytes]],
         ignored: Callable[[], Container[bytes]],
         on_result: Callable[[ProbeResult], None],
         open_socket: OpenSocket = PacketSocket,
     ) -> None:
-        self._scheduler = ProbeScheduler(schedule, random.random)
+        self._scheduler = ProbeScheduler(schedule, random.random, budget)
         self._log = log
         self._macs = macs
         self._ignored = ignored

@@ -20,6 +20,7 @@ from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.decide import interfaces
 from speaker.decide.world import Link
+from speaker.layer2 import arp_budget
 from speaker.layer2.responder.segments import Segments, is_unicast
 from speaker.layer2.responder.state_machine import (
     REPLY_KINDS,
@@ -76,7 +77,7 @@ class ResponderEngine:
     is the interval of periodic announcements; 0 disables them.
 
     It calls `before_announcing` before owned IPs are announced again.
-    Frames about an IP for which `is_held` is true wait for send_held().
+    Frames about an IP for which `is_held` is true wait for send_held(). Gratuitous ARP keeps to `budget`.
     """
 
     def __init__(
@@ -89,12 +90,14 @@ class ResponderEngine:
         on_change: Callable[[], None] = lambda: None,
         before_announcing: Callable[[Collection[IPAddress]], None] = lambda _: None,
         is_held: Callable[[IPAddress], bool] = lambda _: False,
+        budget: arp_budget.ArpBudget | None = None,
         repeat_s: float = 0,
     ) -> None:
         self._before_announcing = before_announcing
         self._is_held = is_held
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
-        self._deferred: list[SendFrame] = []
+        self._budget = budget or arp_budget.ArpBudget()
+        self._deferred: dict[tuple[InterfaceName, bytes], SendFrame] = {}
         self._deferred_timer = Timer(self._send_deferred)
         self._sockets = Listeners(self._read, open_socket)
         self._failing: set[Key] = set()
@@ -232,7 +235,7 @@ class ResponderEngine:
         """Keep replying for these IPs, but stop announcing them."""
         stopped = frozenset(addresses)
         self._held = {key: held for key, held in self._held.items() if held[0].address not in stopped}
-        self._deferred = [effect for effect in self._deferred if effect.address not in stopped]
+        self._deferred = {key: effect for key, effect in self._deferred.items() if effect.address not in stopped}
         self._perform(self._responder.handle(StopAnnouncing(stopped), self._loop.time()), ())
 
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
@@ -249,11 +252,14 @@ class ResponderEngine:
                 self._apply_effects([effect], unicast=unicast)
 
     def _send_deferred(self) -> None:
-        deferred, self._deferred = self._deferred, []
+        deferred, self._deferred = self._deferred.values(), {}
         self._apply_effects([effect for effect in deferred if self._is_current(effect)], may_defer=False)
 
     def _is_current(self, effect: SendFrame) -> bool:
-        return effect.interface in self.owned().get(effect.address, ()) and _socket_for(effect) in self._sockets
+        is_owned = effect.interface in self.owned().get(effect.address, ())
+        if not is_owned or _socket_for(effect) not in self._sockets:
+            return False
+        return effect.frame[6:12] == self._open[effect.interface].mac
 
     def close(self) -> None:
         """Close every socket and stop announcing."""
@@ -355,10 +361,14 @@ class ResponderEngine:
                 case SendFrame() if self._is_held(effect.address):
                     self._held.setdefault((effect.interface, effect.frame), (effect, unicast))
                 case SendFrame() if may_defer and self._may_mislead(effect):
-                    self._deferred.append(effect)
-                    self._deferred_timer.no_later_than(self._loop.time() + LISTEN_FIRST_S)
+                    self._defer(effect, LISTEN_FIRST_S)
+                case SendFrame() if self._on_standby(effect, unicast=unicast):
+                    pass
+                case SendFrame() if not self._fits_budget(effect):
+                    if not effect.is_optional:
+                        self._defer(effect, arp_budget.RETRY_S)
                 case SendFrame():
-                    if not self._on_standby(effect, unicast=unicast) and self._send(effect):
+                    if self._send(effect):
                         first.append(effect)
                 case Claimed():
                     self._on_claim(effect)
@@ -366,6 +376,18 @@ class ResponderEngine:
                     assert_never(effect)
         for effect in first:  # After all frames are sent: writing log lines takes longer than sending.
             self._log.info("first_garp_sent", address=str(effect.address), interface=effect.interface)
+
+    def _defer(self, effect: SendFrame, delay_s: float) -> None:
+        self._deferred[effect.interface, effect.frame] = effect
+        self._deferred_timer.no_later_than(self._loop.time() + delay_s)
+
+    def _fits_budget(self, effect: SendFrame) -> bool:
+        """Take a frame from the budget if it is gratuitous ARP; return whether it may be sent now."""
+        if effect.kind in REPLY_KINDS or effect.address.version == 6:
+            return True
+        if effect.is_optional:
+            return self._budget.take_now(effect.interface, self._loop.time(), leave_half=effect.round > 0)
+        return self._budget.take_announcement(effect.interface, effect.address, self._loop.time())
 
     def _send(self, effect: SendFrame) -> bool:
         """Send and count a frame; return whether it was the first announcement of its address."""

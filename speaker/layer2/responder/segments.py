@@ -104,6 +104,8 @@ class Segments:
             return self._announcer(self._links[name], message.sender_mac)
         if isinstance(message, ndp.Advertisement):
             return self._announcer(self._links[name], message.source_mac)
+        if isinstance(message, arp.ArpRequest) and message.sender_ip == message.target:
+            return self._announcer(self._links[name], message.sender_mac)
         if not self._is_evidence(name, message):
             return None
         other = self._requests.other_receiver(name, message, now)
@@ -129,12 +131,11 @@ class Segments:
     def _is_evidence(self, name: InterfaceName, request: arp.ArpRequest | ndp.Solicitation) -> bool:
         """Return whether a request reaches all interfaces in the receiver's segment, and no others.
 
-        Hosts send identical probes and gratuitous requests into all of their VLANs.
+        Hosts send identical probes into all of their VLANs.
         """
         if isinstance(request, arp.ArpRequest):
             is_probe = not any(request.sender_ip)
-            is_gratuitous = request.sender_ip == request.target
-            return not is_probe and not is_gratuitous
+            return not is_probe
         if request.is_probe:
             return False
         # An interface without IPv6 receives no solicitation, so the others would seem to be alone.

@@ -116,6 +116,11 @@ class SendFrame(msgspec.Struct, frozen=True):
     round: int = 0
     due: float = 0.0
 
+    @property
+    def is_optional(self) -> bool:
+        """Whether it is a round's second form of gratuitous ARP. The forms take turns, because some hosts accept only one."""
+        return self.kind is (FrameKind.GRATUITOUS_REQUEST if self.round % 2 else FrameKind.GRATUITOUS_REPLY)
+
 
 class Claimed(msgspec.Struct, frozen=True):
     """Effect: a host with another MAC address (6 bytes) claims an owned IP.

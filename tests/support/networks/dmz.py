@@ -19,6 +19,7 @@ from lab.waiting import until
 from metallb_py.kernel.host import LINUX
 from speaker import settings
 from speaker.decide.world import Node
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host import asymmetry
 from speaker.layer2.host.links import LinkWatch
 from speaker.return_path.runner import ReturnPaths
@@ -139,6 +140,7 @@ async def speaker(annotations, *flags, replaced=False, interfaces=None):
         lambda _: None,
         LINUX,
         asyncio.Event(),
+        ArpBudget(),
     )
     paths.asymmetric = lambda: asymmetry.find(world(), LINUX)
     paths.warnings = warnings

@@ -60,6 +60,8 @@ class Switch:
         self.listeners: list[Callable[[], None]] = []
         self.filters: list[Callable[[Host, Network, bytes], bool]] = []
         """Each sees every frame with its sender, and returns whether to drop it."""
+        self.on_arp_request: list[Callable[[Host], None]] = []
+        """Called with the sender of each link test or check of a neighbor. The model builds no frames for those."""
         self.outsiders = {name: Host(name) for name in HOST_NUMBERS}
         """The control plane, the client and the routers, which never fail."""
         self._world = world

@@ -32,6 +32,7 @@ from speaker.gossip.sticky import StickyTable
 from speaker.health.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.host.links import LinkWatch
 from speaker.layer2.ownership import Ownership
 from speaker.layer2.probe.prober import AddressProber
@@ -70,9 +71,11 @@ class Stage:
         self.registry = CollectorRegistry()
         metrics, plan = Metrics(self.registry, ME), Plan()
         self.probe_wires = Wires()
+        self.budget = ArpBudget()
         prober = partial(
             AddressProber,
             log=self.log,
+            budget=self.budget,
             macs=lambda: {"eth0": MAC},
             ignored=lambda: {MAC, *self.speakers.joined_macs()},
             open_socket=self.probe_wires,
@@ -94,8 +97,11 @@ class Stage:
             SplitBrainGuard(prober, self._recheck),
             self.conflicts,
             ProxyGate(ME, list, bool, self._recheck, ProxyClient()),
+            self.budget,
         )
-        self.ownership = Ownership(plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires, memberlist=self)
+        self.ownership = Ownership(
+            plan, self, self.sticky_table, metrics, self.log, self.dirty, self.wires, budget=self.budget, memberlist=self
+        )
         self.recorder = EventRecorder(client, "metallb-speaker", ME)
         self.statuses: Store[RawObject] = Store()
         self.reporter = StatusReporter(

@@ -42,7 +42,7 @@ class ProbeHarness:
         monkeypatch.setattr(probe_api, "DIAGNOSTIC_SCHEDULE", SOON)
         stage.watch._addresses = {2: (ip_interface("192.0.2.1/24"),)}
         parts = stage.stores.services, stage.watch, stage.ownership
-        self.api = ProbeApi(*parts, lambda: stage.reconciler.world, lambda: stage.speakers, stage.log, self.wires)
+        self.api = ProbeApi(*parts, lambda: stage.reconciler.world, lambda: stage.speakers, stage.log, stage.budget, self.wires)
 
     async def post(self, *questions: tuple[str, int], status: HTTPStatus = HTTPStatus.OK) -> Any:
         body = {"questions": [{"address": address, "port": port} for address, port in questions]}

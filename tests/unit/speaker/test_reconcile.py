@@ -19,7 +19,7 @@ from speaker.decide.election import elect
 from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
 from speaker.gossip.sticky import SETTLED_S, StickyTable
-from speaker.layer2 import defense
+from speaker.layer2 import arp_budget, defense
 from speaker.layer2.responder import state_machine
 from speaker.layer2.responder.state_machine import Claimed
 from tests.support.builders_speaker import ETH0, OTHER_MAC, VIP, a_link, nodes
@@ -442,6 +442,7 @@ async def test_early_claim_by_successor_is_not_defended(stage: Stage) -> None:
 
 async def test_concurrent_claim_does_not_prevent_defense(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "ANNOUNCE_GAP_S", 0.01)
+    monkeypatch.setattr(arp_budget, "WINDOW_S", 0.009)
     monkeypatch.setattr(defense, "SETTLE_S", 1e-9)
     stage.put(service("web", "192.0.2.10"), service("dns", "192.0.2.11"), endpoints("b"), endpoints("b", name="d", of="dns"))
     stage.sync()
@@ -469,6 +470,7 @@ async def test_speaker_claim_raises_no_alert(stage: Stage, monkeypatch: pytest.M
 
 async def test_healed_partition_reannounces(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "ANNOUNCE_GAP_S", 0.01)
+    monkeypatch.setattr(arp_budget, "WINDOW_S", 0.009)
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await stage.settled()

@@ -10,6 +10,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.packets import arp, ndp
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.probe.arp_probe import (
     CONFLICT_DETECTION_SCHEDULE,
     DIAGNOSTIC_SCHEDULE,
@@ -49,7 +50,7 @@ ASKS_FOR_SIX = parsed_reply(
 def probing(
     schedule: ProbeSchedule = CONFLICT_DETECTION_SCHEDULE, chance: float = 0.5, address: IPAddress = VIP, *on: InterfaceName
 ) -> ProbeScheduler:
-    made = ProbeScheduler(schedule, lambda: chance)
+    made = ProbeScheduler(schedule, lambda: chance, ArpBudget())
     made.probe(address, on or (ETH0,), now=10)
     return made
 

@@ -14,6 +14,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from config.model import InterfaceName, NodeName
 from lab.waiting import until
+from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.responder import engine as module
 from speaker.layer2.responder.engine import MAX_INTERFACES, PRECISE_FILTER_MAX, ResponderEngine
 from speaker.layer2.responder.state_machine import Claimed
@@ -334,3 +335,22 @@ async def test_closed_engine_sends_nothing(bench: Bench) -> None:
     bench.engine.announce([VIP])
     bench.engine.own({VIP6: frozenset({ETH0})})
     assert wire.sent == []
+
+
+async def test_without_shared_frames_only_an_ips_first_announcement_goes_out_at_once() -> None:
+    wires = Wires()
+    budget = ArpBudget()
+    metrics = Metrics(CollectorRegistry(), NodeName("a"))
+    engine = ResponderEngine(metrics, Lines(), wires, on_claim=lambda _: None, budget=budget)
+    engine.set_links((a_link(),))
+    wire = wires.open["eth0"]
+    request, _ = ANNOUNCED
+    while budget.take_now(ETH0, asyncio.get_running_loop().time()):
+        pass
+    engine.own({VIP: frozenset({ETH0})})
+    assert wire.said() == [request]
+    engine.announce([VIP])
+    assert wire.said() == []
+    await until(lambda: wire.sent, "the announcement that has waited")
+    assert wire.said()[0] == request
+    engine.close()

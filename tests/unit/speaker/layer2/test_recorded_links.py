@@ -66,7 +66,8 @@ def test_each_kind_of_interface_may_announce_when_it_can(name: str, story: list[
     assert [verdict for verdict, _ in groupby(told)] == story
 
 
-async def test_announcements_follow_an_interface_that_changes() -> None:
+async def test_announcements_follow_an_interface_that_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("speaker.layer2.arp_budget.WINDOW_S", 0)  # The recording is played without its pauses.
     address = IPv4Address("192.0.2.10")
     said: list[tuple[str, str]] = []
 

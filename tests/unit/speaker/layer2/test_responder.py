@@ -86,6 +86,13 @@ def test_five_rounds_outlast_kernel_locktime() -> None:
     assert responder.wake_at() is None
 
 
+def test_the_forms_of_gratuitous_arp_take_turns_in_being_optional() -> None:
+    responder = a_responder()
+    frames = frames_for(responder, own(), 0.0) + [frame for _, frame in run_out(responder)]
+    request, reply = FrameKind.GRATUITOUS_REQUEST, FrameKind.GRATUITOUS_REPLY
+    assert [frame.kind for frame in frames if not frame.is_optional] == [request, reply, request, reply, request]
+
+
 def test_periodic_announcements() -> None:
     responder = Responder(repeat_s=30)
     frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}), 0.0)
