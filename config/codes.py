@@ -612,8 +612,9 @@ _ALL: Final = (
         "Traffic steering unavailable",
         "It is turned on, but cannot work on a node. Where connections cannot be kept, failure detection takes 3 s on "
         "all nodes.",
-        "Provide what the message names; load kernel modules with `modprobe` (docs/how-to/distributions.md#selinux). "
-        "If you cannot, leave it on beside fast failover, so that a short pause moves no IP.",
+        "Provide what the message names, such as an open port (docs/networks/firewalls.md) or kernel modules "
+        "(docs/how-to/distributions.md#selinux). If you cannot, leave it on beside fast failover, so that a short pause "
+        "moves no IP.",
         Symptom.NONE,
     ),
     Code(

@@ -27,9 +27,10 @@ from lab.routers import fabric
 from lab.routers.model import IPV4, IPV6, Kind, Neighbor, Router
 from lab.waiting import wait_for
 from speaker.decide.shares import DIRECT_RETURN
-from tests.e2e.doctor import an_object, checks
+from tests.e2e.doctor import an_object, checks, lbctl
 from tests.support.labs import running_lab
 from tests.support.marks import long
+from tests.support.networks import firewalls
 from tests.support.networks.vlan_site import (
     GATEWAY_HOST,
     GATEWAYS,
@@ -322,6 +323,32 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
             site.shell(*FAULTS[fault])
             cluster.wait_for_owner({"n2", "n3"})
             cluster.wait_for_shares(client_flows(LOCAL), ["n2", "n3"])
+
+
+@pytest.mark.parametrize("firewall", ["firewalld", "ufw"])
+def test_behind_a_closed_tunnel_port_no_new_connection_fails_and_lbctl_names_the_port(cluster, firewall):
+    site = cluster.site
+    flows = client_flows(IPS)
+
+    def all_nodes_name_the_port():
+        assert site.working(flows, 6) == flows
+        return all("UDP port 17478" in status["steering"]["problem"] for status in cluster.statuses())
+
+    cluster.configure(direct_return=True, gateway=True)
+    with site.nodes_with([]), ExitStack() as stack:
+        for node in site.nodes:
+            stack.enter_context(firewalls.running(firewall, site.netns(node), opens_tunnel=False))
+        with cluster.speakers(steering=True):
+            cluster.wait_for_owner({"n1"})
+            cluster.wait_for_flows(flows)
+            wait_for(all_nodes_name_the_port, "the tests of the tunnel to end")
+            (finding,) = [finding for finding in cluster.findings() if finding["code"] == "LB076"]
+            assert "UDP port 17478" in finding["finding"]
+            assert "UDP port 17478" in str(lbctl(cluster.lab, "explain", "svc/local"))
+
+            with cluster.n1_in_maintenance():
+                cluster.wait_for_owner({"n2", "n3"})
+                assert site.working(flows, 6) == flows
 
 
 @long

@@ -9,10 +9,15 @@ from itertools import permutations
 
 import pytest
 
+from lbctl.analysis.doctor.checks import run_checks
+from lbctl.analysis.outages import limits
+from lbctl.analysis.outages.features import features_of
+from lbctl.commands import explain
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from speaker.forwarding.tunnel.peer_tests import PERIOD_S
 from speaker.forwarding.tunnel.runner import BLOCKED
 from speaker.rule_loading.proxy_support import BYPASSED
+from tests.support.simulated_cluster import diagnosis
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
@@ -85,6 +90,24 @@ def test_a_node_without_a_working_tunnel_names_the_cause_and_gets_no_packets_unt
         assert observer.serving("n1") == observer.serving("n2", SECOND) == ALL
 
     simulate(script, quirk=quirk, on=["n2"])
+
+
+@pytest.mark.parametrize(("quirk", "cause"), [("blocks_tunnel", "open UDP port 17478"), ("lacks_vxlan", "Unknown device type")])
+def test_doctor_explain_and_what_if_name_the_cause(quirk, cause, capsys):
+    async def script(controls, _):
+        facts = diagnosis.snapshot(controls.cluster)
+        (warning,) = [warning for result in run_checks(facts) for warning in result.warnings if warning.code == "LB076"]
+        assert cause in warning.text
+        assert "Open connections break" in warning.text
+
+        explain.render(facts, next(iter(speaker_on(controls.node("n1")).reconciler.world.services)), "default", "text")
+        assert cause in " ".join(capsys.readouterr().out.split())
+
+        detection = features_of(facts).detection
+        assert detection.outage == limits.PATIENT_DETECTION
+        assert cause in detection.because
+
+    simulate(script, networks=1, quirk=quirk, on=ALL)
 
 
 def test_a_port_that_is_closed_later_is_noticed_by_every_node():

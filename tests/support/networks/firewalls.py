@@ -20,6 +20,7 @@ from lab.network import netns
 from lab.network.topology import DEFAULT_BIG_NETWORK, NETWORK6, POD_NETWORK, POD_NETWORK6
 from lab.paths import REPO_ROOT
 from lab.supervision.lifecycle import PrerequisiteError
+from speaker.forwarding.model import tunnel
 
 _UNPACK = """
 download() {
@@ -60,10 +61,15 @@ _SCRIPTS = {
 
 
 @contextmanager
-def running(name: str, namespace: str) -> Iterator[None]:
-    """Start a firewall with its defaults. Afterwards its processes end, but its rules stay."""
+def running(name: str, namespace: str, *, opens_tunnel: bool = True) -> Iterator[None]:
+    """Start a firewall with its defaults. Afterwards its processes end, but its rules stay.
+
+    Without `opens_tunnel`, the commands are those of the manual of 0.14.0.
+    """
     page = (REPO_ROOT / "docs/networks/firewalls.md").read_text(encoding="utf-8")
     (manual,) = re.findall(rf"## {name}\n\n```sh\n(.*?)```", page, re.DOTALL)
+    if not opens_tunnel:
+        manual = "\n".join(line for line in manual.splitlines() if str(tunnel.PORT) not in line)
     script = f"{{ {_PRIVATE_FILES}{_SCRIPTS[name].format(manual=manual)}\n}} >&2; echo ready; cat"
     command = netns.enter(namespace, ["unshare", "--mount-proc", "--pid", "--kill-child", "sh", "-ec", script])
     with tempfile.TemporaryDirectory() as scratch:
