@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Container, Iterable, Mapping
+from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
 from config.model import InterfaceName, IPAddress
@@ -48,9 +49,9 @@ class AddressProber:
         self._timer = Timer(self._step)
         self._filters_stale = False
 
-    def probe(self, address: IPAddress, interfaces: Iterable[InterfaceName]) -> None:
-        """Probe an IP on these interfaces."""
-        self._scheduler.probe(address, interfaces, self._loop.time())
+    def probe(self, address: IPAddress, interfaces: Iterable[InterfaceName], source: IPAddress | None = None) -> None:
+        """Probe an IP on these interfaces. If nothing answers, ask again from `source`, if given."""
+        self._scheduler.probe(address, interfaces, self._loop.time(), source)
         self._filters_stale = True
         self._step_soon()
 
@@ -108,7 +109,7 @@ class AddressProber:
         for effect in effects:
             match effect:
                 case SendProbe():
-                    self._send(effect.interface, effect.address, macs.get(effect.interface))
+                    self._send(effect, macs.get(effect.interface))
                 case ProbeResult():
                     done = True
                     self._on_result(effect)
@@ -116,14 +117,23 @@ class AddressProber:
             self._step_soon()
         self._timer.no_later_than(self._scheduler.wake_at())
 
-    def _send(self, interface: InterfaceName, ip: IPAddress, mac: bytes | None) -> None:
-        key = interface, _PROTOCOLS[ip.version]
+    def _send(self, probe: SendProbe, mac: bytes | None) -> None:
+        key = probe.interface, _PROTOCOLS[probe.address.version]
         if mac is None:
             self._errors[key] = "the interface no longer exists"
         elif key in self._sockets:
             try:
-                self._sockets[key].send(arp.probe(mac, ip) if ip.version == 4 else ndp.probe(mac, ip))
+                self._sockets[key].send(_frame(probe, mac))
                 self._errors.pop(key, None)
             except OSError as error:
                 self._errors[key] = str(error)
-                self._log.debug("question_not_sent", interface=interface, error=str(error))
+                self._log.debug("question_not_sent", interface=probe.interface, error=str(error))
+
+
+def _frame(probe: SendProbe, mac: bytes) -> bytes:
+    target = probe.address
+    if probe.source is None:
+        return arp.probe(mac, target) if target.version == 4 else ndp.probe(mac, target)
+    if target.version == 4:
+        return arp.request(mac, IPv4Address(probe.source), target)
+    return ndp.solicitation(mac, IPv6Address(probe.source), target)

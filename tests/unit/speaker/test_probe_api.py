@@ -21,7 +21,7 @@ from tests.support.speaker.objects import endpoints, service
 from tests.support.wires import RecordingWire, Wires
 from tests.unit.speaker.stage import Stage
 
-SOON = ProbeSchedule(count=1, min_interval_s=0, max_interval_s=0, listen_s=0.1)
+SOON = ProbeSchedule(count=2, min_interval_s=0.01, max_interval_s=0.01, listen_s=0.1)
 THEM = OTHER_MAC.hex(":")
 HAS_IT = ARP(op=2, hwsrc=THEM, psrc="192.0.2.10", hwdst=MAC.hex(":"), pdst="0.0.0.0")
 
@@ -69,6 +69,17 @@ async def test_reply_includes_node_name(harness: ProbeHarness, monkeypatch: pyte
     assert [(one["mac"], one["node"]) for one in first["replies"]] == [(THEM, "b")]
     assert "has TCP port 22" in second["refusal"]
     assert "is not the IP of a Service" in third["refusal"]
+
+
+async def test_an_ip_is_found_behind_a_filter_that_drops_other_arp_senders(harness: ProbeHarness, monkeypatch) -> None:
+    class BehindFilter(ReplyingSocket):
+        def send(self, frame: bytes) -> None:
+            if Ether(frame)[ARP].psrc == "192.0.2.1":
+                super().send(frame)
+
+    monkeypatch.setattr(wires, "RecordingWire", BehindFilter)
+    (answer,) = (await harness.post(("192.0.2.10", 0)))["answers"]
+    assert [reply["mac"] for reply in answer["replies"]] == [THEM]
 
 
 async def test_no_reply_differs_from_unusable_interface(harness: ProbeHarness) -> None:

@@ -110,6 +110,17 @@ def test_diagnostic_probe_collects_only_owners() -> None:
     assert timeline(made)[-1] == (11, ProbeResult(VIP, (Reply(OTHER_MAC, ETH0, pytest.approx(0.2)),)))
 
 
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_only_an_unanswered_probe_is_repeated_from_the_given_source(*, is_answered: bool) -> None:
+    made = probing(DIAGNOSTIC_SCHEDULE)
+    made.cancel(VIP)
+    made.probe(VIP, (ETH0,), 10, source=VIP + 1)
+    assert made.tick(10) == [SendProbe(ETH0, VIP)]
+    if is_answered:
+        made.receive(ETH0, HAS_IT, 10.1)
+    assert made.tick(10.5) == [SendProbe(ETH0, VIP, None if is_answered else VIP + 1)]
+
+
 def test_cancelled_or_restarted_probe_has_no_stale_result() -> None:
     made = probing()
     made.cancel(VIP)
