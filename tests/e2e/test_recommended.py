@@ -23,6 +23,7 @@ from lab.network.topology import FIRST_POOL_OFFSET
 from lab.scenarios.planned_moves import WatchedService
 from lab.waiting import until
 from speaker.failover.marker import CONDITION_REASON
+from speaker.health.datapath.prober import PERIOD_S
 from tests.e2e.doctor import checks
 from tests.e2e.owners import until_idle_speakers_hold
 from tests.support.labs import Lab, running_lab
@@ -91,6 +92,23 @@ async def test_the_ingress_nginx_service_gets_an_ip_that_serves_an_ingress(stage
 async def test_an_idle_speaker_keeps_one_tap_in_the_packet_path(lab: Lab, stage: Stage) -> None:
     await serve(lab, stage, "idle")
     await until_idle_speakers_hold(lab, taps=1)
+
+
+@system
+async def test_checks_use_no_external_ip_as_source_and_find_a_node_that_stops_forwarding(lab: Lab, stage: Stage) -> None:
+    service, owner = await serve(lab, stage, "checked")
+    others = [node for node in stage.nodes if node != owner]
+    chain = f"chain out {{ type filter hook postrouting priority 200; ip saddr {service.address} counter; }};"
+    for node in others:
+        stage.run_on(node, "nft", f"table inet sent {{ {chain} }}")
+    await asyncio.sleep(2 * PERIOD_S)
+    for node in others:
+        assert "packets 0 " in stage.run_on(node, "nft", "list table inet sent")
+        stage.run_on(node, "nft", "delete table inet sent")
+
+    with events.stop_forwarding(stage, owner):
+        await service.away_from(owner)
+    await service.owned_by(owner)
 
 
 async def test_a_planned_move_and_its_return_break_no_connection(lab: Lab, stage: Stage) -> None:
