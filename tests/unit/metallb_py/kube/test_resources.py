@@ -1,12 +1,13 @@
 """Paths and decoding of resources."""
 
+from ipaddress import ip_network
 from typing import NamedTuple
 
 import msgspec
 import pytest
 
 from metallb_py.kube.decode import decode_page
-from metallb_py.kube.objects import Service
+from metallb_py.kube.objects import NodeSpec, Service
 from metallb_py.kube.resources import IP_ADDRESS_POOLS, NODES, SERVICES
 
 
@@ -81,3 +82,8 @@ def test_decode_failure_is_isolated_to_its_list_item() -> None:
     page, _ = decode_page(SERVICES.reduced(fail), b'{"items": [{"metadata": {"name": "bad"}}, {"metadata": {"name": "good"}}]}')
     assert [one.key for one in page.items] == ["good"]
     assert [one.key for one in page.undecoded] == ["bad"]
+
+
+def test_a_pod_cidr_may_have_leading_zeros() -> None:
+    """Older API servers accept them."""
+    assert NodeSpec(pod_cidrs=("198.018.3.0/24",)).pod_networks == [ip_network("198.18.3.0/24")]
