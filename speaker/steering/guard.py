@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
 from metallb_py.kernel.netfilter.ruleset import Ruleset
+from metallb_py.kernel.netlink.vxlan import arrival_mac
 from speaker.decide.health import NO_GUARD, guard_id
 from speaker.decide.world import World
 from speaker.health import local
@@ -60,7 +61,10 @@ class Guard:
         inputs = (world.cluster.config, world.links, self._links.generation)
         if self._rules is not None and inputs == self._inputs:
             return
-        rules = guard_rules.render(world.cluster.config, world.links, local.own_addresses(world, self._links.addresses))
+        own = local.own_addresses(world, self._links.addresses)
+        macs = [link.mac for link in world.links if link.mac]
+        macs += [arrival_mac(link.index) for link in world.links]  # For what comes out of the tunnel.
+        rules = guard_rules.render(world.cluster.config, world.links, own, macs)
         if self._rules is None:
             await self._table.check(rules)
             await self._table.load(replace(rules, elements=guard_rules.elements(world.sharers), refilled=rules.sets))

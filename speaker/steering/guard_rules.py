@@ -43,8 +43,11 @@ _CHECK: Final = f"tcp sequence {{ {syn.CHECK_SEQUENCE}, {syn.CHECK_SEQUENCE + 1}
 """A check's SYN, and the reset that follows its answer."""
 
 
-def render(config: Config, links: Collection[Link], own: Collection[InterfaceAddress]) -> Ruleset:
-    """Return the table, with empty sets. `own` has the address by which the other speakers know this node in each subnet."""
+def render(config: Config, links: Collection[Link], own: Collection[InterfaceAddress], macs: Collection[bytes]) -> Ruleset:
+    """Return the table, with empty sets.
+
+    `own` has the address by which the other speakers know this node in each subnet. Frames for this node have one of `macs`.
+    """
     chains: dict[str, list[str]] = {name: [] for name in _HOOKS}
     chains["test"] = [EXPIRED, f"tcp sport {trace.SOURCE_PORT} drop", f"{_CHECK} drop"]
     ranges = [span for pool in config.pools.values() for span in pool.ranges]
@@ -56,7 +59,7 @@ def render(config: Config, links: Collection[Link], own: Collection[InterfaceAdd
             continue
         chains["forward"].append(f"{ip} daddr {literal(pools)} goto transit{version}")
         chains["postrouting"].append(f"{ip} saddr {literal(pools)} goto answer{version}")
-        chains[f"transit{version}"] = _transit(version, config, links)
+        chains[f"transit{version}"] = _transit(version, config, links, macs)
         chains[f"answer{version}"] = _answer(version, own)
     sets = {name: f"typeof {_IP[version]} daddr" for version, name in SETS.items()}
     return Ruleset(chains, _HOOKS, sets)
@@ -67,14 +70,14 @@ def elements(addresses: Collection[IPAddress]) -> Mapping[str, list[IPAddress]]:
     return {name: [address for address in addresses if address.version == version] for version, name in SETS.items()}
 
 
-def _transit(version: int, config: Config, links: Collection[Link]) -> list[str]:
+def _transit(version: int, config: Config, links: Collection[Link], macs: Collection[bytes]) -> list[str]:
     """Return the rules for a packet to a pool's IP that the kernel is about to route on."""
     ip = _IP[version]
     rules = [EXPIRED, "ct status dnat accept"]  # An endpoint may have an IP of a pool too.
     uplinks = [link for link in links if _is_uplink(link, config)]
-    if macs := {link.mac.hex(":") for link in links if link.mac}:
-        # With br_netfilter, this hook also sees the frames that a bridge passes between its ports.
-        rules.append(f'meta iifkind "bridge" ether daddr != {literal(macs)} accept')
+    if macs:  # With br_netfilter, this hook also sees the frames that a bridge passes between its ports.
+        own_macs = literal({mac.hex(":") for mac in macs})
+        rules.append(f'meta iifkind "bridge" ether daddr != {own_macs} accept')
     rules += [f"{_CHECK} drop", f"{ip} daddr != @{SETS[version]} accept"]
     rules += [f'iifname "{link.name}" oifname "{link.name}" drop' for link in uplinks]
     if len(uplinks) > 1:

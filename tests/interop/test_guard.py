@@ -98,7 +98,7 @@ class Site:
 
     async def guard(self, ips: Iterable[IPAddress] | None = None) -> None:
         config = a_config(pools=(a_pool(first=str(self.at("pool", 1)), last=str(self.at("pool", 99))),))
-        rules = guard_rules.render(config, self.links, [self.own])
+        rules = guard_rules.render(config, self.links, [self.own], [NODE_MAC])
         filled = replace(rules, elements=guard_rules.elements([self.vip] if ips is None else list(ips)), refilled=rules.sets)
         with inside(NODE):
             await self.table.check(rules)
