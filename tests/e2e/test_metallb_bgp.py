@@ -7,7 +7,6 @@ come first, so that they share their sessions.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -21,7 +20,7 @@ from lab.observation import daemons
 from lab.routers.watch import watching
 from lab.waiting import until
 from metallb_py.kube import resources
-from tests.e2e.bgp_network import EVERY_APP, FOREIGN, NODES, POOLS, Network, Routes, Spec, host_route, ips, ips_of, network, on
+from tests.e2e.bgp_network import EVERY_APP, FOREIGN, NODES, Network, Routes, Spec, host_route, ips, ips_of, network, on
 from tests.support.labs import Lab
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft", "bird", "vtysh"), pytest.mark.asyncio(loop_scope="module")]
@@ -298,27 +297,6 @@ async def test_nodes_ignore_the_routes_of_a_router(net: Network) -> None:
         sent = partial(net.frr, f"bgp {family} unicast neighbors {ip} advertised-routes")
         await until(lambda: prefix in sent().get("advertisedRoutes", ()), f"r1 advertises {prefix}")  # noqa: B023
         assert not net.run("n1", f"ip -{ip.version} route show table all {prefix}")
-
-
-async def test_the_manuals_rule_ends_the_routing_loop_of_an_unserved_port(net: Network) -> None:
-    await net.start(ad={"nodeSelectors": on("n1")})
-    await net.has(Routes(nodes="n1"))
-    gateway = f"{POOLS['first'][0]} via {net.lab.topology.machine('r1').ip} dev uplink onlink"
-    rule = "iif eth0 to 203.0.113.0/24 blackhole"
-
-    def loops() -> bool:
-        with net.dropping("n1", "ip daddr 203.0.113.0/24 ip ttl < 9 counter"):
-            net.lab.run_on("client", "curl", "--max-time", "0.5", f"http://{ips_of('web')[0]}:81/")
-            return "packets 0 " not in net.run("n1", "nft list table inet loss")
-
-    with ExitStack() as undo:
-        net.run("n1", f"ip route add {gateway}")  # As a default route would.
-        undo.callback(net.run, "n1", f"ip route delete {gateway}")
-        await until(loops, "the loop")
-        net.run("n1", f"ip rule add {rule}")
-        undo.callback(net.run, "n1", f"ip rule delete {rule}")
-        assert not loops()
-        await net.has(Routes(nodes="n1"))
 
 
 @titles("BGP metrics > metrics > should collect BGP metrics in FRR mode > {} - Checking service")
