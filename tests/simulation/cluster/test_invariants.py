@@ -7,7 +7,9 @@ from ipaddress import IPv4Address, IPv6Address
 import pytest
 
 from config.model import AddressRange
+from lab.observation.port_security import Offence
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
+from metallb_py.kernel.packets import arp
 from speaker.decide.world import Link, Node
 from speaker.forwarding.model.tunnel import DEVICE, mac_of
 from speaker.forwarding.tunnel import layout as tunnel_layout
@@ -153,3 +155,19 @@ def test_a_violation_is_a_finding_where_the_promise_holds(tamper, play, recommen
     outcome = run_with(tamper, then=play, recommended=recommended)
     assert outcome.violations
     assert ("invariant: Own connections" in outcome.findings) == is_finding
+
+
+def test_the_switch_drops_a_frame_for_another_hosts_ip_and_the_story_fails():
+    forged = []
+    received = []
+
+    def forge(stage):
+        switch = stage.cluster.switch
+        sender = stage.cluster.nodes["n2"]
+        switch.attach(stage.cluster.nodes["n3"], FIRST, received.append)
+        forged.append(arp.announcement(sender.macs[FIRST], FIRST.address("n1", 4), arp.REPLY))
+        switch.send(sender, FIRST, forged[0])
+
+    (finding,) = run_with(forge).findings.values()
+    assert f"a node sends {Offence.PROXY_ANSWER}" in str(finding)
+    assert forged[0] not in received

@@ -14,6 +14,7 @@ from typing import Any, Final
 import structlog
 
 from tests.support.simulated_cluster import clocks, report
+from tests.support.simulated_cluster.foreign_frames import ForeignFrames
 from tests.support.simulated_cluster.outcome import Finding, Outcome
 from tests.support.simulated_cluster.stage import Stage
 from tests.support.simulated_cluster.story import Layout, Story
@@ -68,6 +69,7 @@ async def _run(
     warm: bool,
 ) -> None:
     stage = Stage(world, layout, flags, outcome)
+    foreign_frames = ForeignFrames(stage.cluster)
     try:
         if warm:
             await stage.warm_up()
@@ -79,6 +81,8 @@ async def _run(
     for line in outcome.timeline:
         if line.logged and "Traceback" in line.text:
             outcome.add(Finding("an exception is raised", f"{line.source}: {line.text}", line.at))
+    for at, node, offence, cause in foreign_frames.sent:
+        outcome.add(Finding(f"a node sends {offence}", f"{node}, by {cause}", at - stage.began_at))
     stage.clients.observer = None
     stage.cluster.packet_path.watcher = None
 
