@@ -32,7 +32,8 @@ class Dropouts:
         """Whether this node's link has failed for so long that the others have taken its IPs."""
         self._peers = peers
         self._missed_at: dict[NodeName, float] = {}
-        self._link_failed_until = -math.inf
+        self._link_fails = False
+        self._link_recovered_at = -math.inf
         self._router_silent_at = -math.inf
         self._session_lost_at = -math.inf
         self._sessions_down: frozenset[int] = frozenset()
@@ -55,10 +56,9 @@ class Dropouts:
         if router_is_silent:
             self._router_silent_at = now
         link_fails = not has_carrier or (router_is_silent and is_in_minority)
-        if link_fails:
-            self._link_failed_until = math.inf
-        else:
-            self._link_failed_until = min(self._link_failed_until, now)
+        if self._link_fails and not link_fails:
+            self._link_recovered_at = now
+        self._link_fails = link_fails
 
         # A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
         may_be_deaf = has_carrier and hears_nobody and bool(self._peers.members)
@@ -83,6 +83,6 @@ class Dropouts:
 
     def is_dropout(self, now: float) -> bool:
         """Return whether it is this node's fault that a member has declared it dead."""
-        link_has_failed = now < self._link_failed_until + ANSWER_S
+        link_has_failed = self._link_fails or now < self._link_recovered_at + ANSWER_S
         was_mutual = any(now < at + MISSED_S for at in self._missed_at.values())
         return link_has_failed or not was_mutual

@@ -1,6 +1,6 @@
 """Decides whether outages are so frequent that a link counts as flapping. Pure.
 
-It flaps from its second outage within WINDOW_S, until it has lasted longer than before the last one.
+It flaps from its second outage within WINDOW_S, until it has been up for as long as between the last two.
 The usual hold-down follows (damping.py). So a link that fails at regular intervals causes two failovers. A node does not
 wait for the end of its second outage: it must rank last already when it returns, or it would take its IPs back for a moment.
 """
@@ -28,9 +28,9 @@ class Flaps:
         """Count an outage that has ended at `now`, unless it overlaps the previous one or the speaker's start."""
         if began_at <= max(self._started_at, self._returned_at):
             return
-        lasted_s = began_at - self._returned_at
-        if lasted_s < WINDOW_S:
-            self._flapping_until = max(self._flapping_until, now + lasted_s)
+        uptime_s = began_at - self._returned_at
+        if uptime_s < WINDOW_S:
+            self._flapping_until = max(self._flapping_until, now + uptime_s)
         self._returned_at = now
 
     def update(self, now: float, *, down_since: float | None = None) -> None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from enum import Enum
+from enum import Enum, auto
 from typing import Final
 
 from config.model import NodeName
@@ -48,6 +48,15 @@ class WitnessPace(Enum):
     COUNTING = 0.2
 
 
+class _Carrier(Enum):
+    """Whether the link has carrier. It goes from UP to LOST, from LOST to OUTAGE, and from both back to UP."""
+
+    UP = auto()
+    LOST = auto()
+    """It may still return before the other nodes notice."""
+    OUTAGE = auto()
+
+
 class OwnLink:
     """The state machine that detects flapping and packet loss on this node's link.
 
@@ -59,16 +68,17 @@ class OwnLink:
         self.compared_nodes: Sequence[NodeName] = ()
         self.log = WitnessLog()
         self._flaps = Flaps(now)
-        self._unconfirmed: tuple[float, float] | None = None
-        """The start and end of the last loss of carrier, until another node says that it kept its own."""
+        self._unconfirmed_outage: tuple[float, float] | None = None
+        """The start and end of the last outage, until another node says that it kept its own."""
         self._reports: dict[NodeName, tuple[LinkReport, float]] = {}
         """The latest link report of each node, and when it arrived."""
 
-        self._has_carrier = True
+        self._carrier = _Carrier.UP
         self._carrier_changed_at = now
-        self._carrier_outage_at = math.inf
-        """When the present lack of carrier becomes an outage."""
+        self._outage_at = now
+        """When LOST becomes OUTAGE."""
 
+        # The ends of the reasons for a pace: one for WATCHING, and two for COUNTING.
         self._watch_until = -math.inf
         self._count_for_others_until = -math.inf
         self._loses_pings_until = -math.inf
@@ -105,13 +115,23 @@ class OwnLink:
 
     def set_carrier(self, now: float, *, has_carrier: bool, patience_s: float) -> None:
         """Record a change of carrier. Its loss is an outage if it outlasts `patience_s`."""
-        if has_carrier == self._has_carrier:
-            return
-        if now >= self._carrier_outage_at:
-            self._unconfirmed = (self._carrier_changed_at, now)
-        self._has_carrier = has_carrier
+        self._notice_outage(now)
+        match (self._carrier, has_carrier):
+            case (_Carrier.UP, False):
+                self._carrier = _Carrier.LOST
+                self._outage_at = now + patience_s
+            case (_Carrier.LOST, True):
+                self._carrier = _Carrier.UP
+            case (_Carrier.OUTAGE, True):
+                self._carrier = _Carrier.UP
+                self._unconfirmed_outage = (self._carrier_changed_at, now)
+            case _:
+                return
         self._carrier_changed_at = now
-        self._carrier_outage_at = math.inf if has_carrier else now + patience_s
+
+    def _notice_outage(self, now: float) -> None:
+        if self._carrier is _Carrier.LOST and now >= self._outage_at:
+            self._carrier = _Carrier.OUTAGE
 
     # The comparison with other nodes
 
@@ -123,14 +143,14 @@ class OwnLink:
         return LinkQuery(window_s=now - self.log.lossy_since(now), loses_pings=now < self._loses_pings_until)
 
     def _query_at(self, now: float) -> float:
-        if self._unconfirmed or self._awaits_loss_verdict(now):
+        if self._unconfirmed_outage or self._awaits_loss_verdict(now):
             return self._queried_at + URGENT_QUERY_S
         if now < self._loses_pings_until:
             return self._queried_at + ROUTINE_QUERY_S
         return math.inf
 
     def _awaits_loss_verdict(self, now: float) -> bool:
-        if (self.loss is not None and self.loss.is_minority) or now >= self._counts_until:
+        if (self.loss is not None and self.loss.is_minority) or self.pace(now) is not WitnessPace.COUNTING:
             return False
         own = tally.total(self._own_tallies(now).values())
         return own.lost >= _LOSSES_TO_ASK and own.share > tally.TOLERATED
@@ -140,18 +160,18 @@ class OwnLink:
         if query.loses_pings:
             self._count_for_others_until = now + _COUNT_FOR_S
         tallies = self.log.tallies(since=now - query.window_s, with_busy=True)
-        carrier_s = now - self._carrier_changed_at if self._has_carrier else 0.0
+        carrier_s = now - self._carrier_changed_at if self._carrier is _Carrier.UP else 0.0
         return LinkReport(tallies, carrier_s)
 
     def reported(self, sender: NodeName, report: LinkReport, now: float) -> None:
         """Store another node's link report, and count a loss of carrier that it did not share."""
         self._reports[sender] = (report, now)
-        if self._unconfirmed is None:
+        if self._unconfirmed_outage is None:
             return
-        began_at, ended_at = self._unconfirmed
+        began_at, ended_at = self._unconfirmed_outage
         middle_at = (began_at + ended_at) / 2  # A switch takes its ports down and up at slightly different times.
         if report.carrier_s >= now - middle_at:
-            self._unconfirmed = None
+            self._unconfirmed_outage = None
             self._flaps.outage_ended(began_at, ended_at)
 
     # The verdicts
@@ -159,16 +179,16 @@ class OwnLink:
     def update(self, now: float) -> None:
         """Expire old evidence, and reevaluate flapping and packet loss."""
         if now >= self._carrier_changed_at + CONFIRM_S:
-            self._unconfirmed = None
+            self._unconfirmed_outage = None
         self._reports = {node: (report, at) for node, (report, at) in self._reports.items() if now < at + _REPORT_LASTS_S}
-        is_down = now >= self._carrier_outage_at
-        self._flaps.update(now, down_since=self._carrier_changed_at if is_down else None)
+        self._notice_outage(now)
+        self._flaps.update(now, down_since=self._carrier_changed_at if self._carrier is _Carrier.OUTAGE else None)
         self._judge_loss(now)
 
     def _judge_loss(self, now: float) -> None:
         by_witness = self._own_tallies(now)
         own = tally.total(by_witness.values())
-        if now >= self._counts_until or own.share <= tally.TOLERATED:
+        if self.pace(now) is not WitnessPace.COUNTING or own.share <= tally.TOLERATED:
             self.loss = None
         elif self.loss is None or not self.loss.is_minority:  # Another node's later fault does not mend this link.
             self.loss = tally.compare(own, self._others_tallies(by_witness)) or self.loss
@@ -187,5 +207,7 @@ class OwnLink:
 
     def wake_at(self, now: float) -> float | None:
         """Return when flapping and packet loss must be reevaluated, or other nodes queried for their link statistics."""
-        times = [self._flaps.wake_at, self._carrier_outage_at, self._counts_until, self._query_at(now)]
+        times = [self._flaps.wake_at, self._counts_until, self._query_at(now)]
+        if self._carrier is _Carrier.LOST:
+            times.append(self._outage_at)
         return min((at for at in times if at is not None and now < at < math.inf), default=None)
