@@ -15,7 +15,7 @@ That gives no IP two owners, because it then probes each IP first (deferral.py).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import assert_never
 
 import msgspec
@@ -113,6 +113,16 @@ class Released(msgspec.Struct, frozen=True):
 Effect = Join | Released
 
 
+class JoinPhase(Enum):
+    """How far a starting speaker is. It only moves down this list."""
+
+    HELD = auto()
+    """It must not announce IPs yet."""
+    RELEASED = auto()
+    """It may, but the membership still grows."""
+    SETTLED = auto()
+
+
 class JoinState:
     """The state machine that joins the memberlist cluster. Call handle() for each event and tick() at wake_at().
 
@@ -120,6 +130,7 @@ class JoinState:
     """
 
     def __init__(self, rng: Rng) -> None:
+        self.phase = JoinPhase.HELD
         self._rng = rng
         self._others: Mapping[IPAddress, NodeName] | None = None
         self._others_may_be_off = False
@@ -130,14 +141,11 @@ class JoinState:
         self._answers = 0
         self._lost_at: dict[NodeName, float] = {}
         self._has_lost = False
-        self._released = False
         self._forming = False
         self._search = True
         self._most_members = 1
-        self._settles_at = 0.0
-        """When the membership counts as settled, unless it grows again; 0 if it has not grown lately."""
-        self.settled = False
-        """Whether this speaker is released and the membership has once stopped growing."""
+        self._settles_at: float | None = None
+        """When the membership counts as settled, unless it grows again; None if it has not grown lately."""
         self._alone_since: float | None = None
         self._listed_since: float | None = None
         self._answered_at: float | None = None
@@ -147,7 +155,7 @@ class JoinState:
     @property
     def join_wait(self) -> str:
         """Why this starting speaker must not announce IPs yet; empty once it may."""
-        if self._released:
+        if self.phase is not JoinPhase.HELD:
             return ""
         if self._others is None:
             return "the API server has not listed the speaker Pods yet"
@@ -192,22 +200,19 @@ class JoinState:
             self._begin_round(now)
         if self._next_batch_at is not None and now >= self._next_batch_at:
             effects += self._next_batch(now)
-        if now >= self._settles_at:
-            self._settles_at = 0.0
-        release = None if self._released else self._release(now)
-        if release is not None:
-            self._released = True
+        if self._settles_at is not None and now >= self._settles_at:
+            self._settles_at = None
+        if self.phase is JoinPhase.HELD and (release := self._release(now)) is not None:
+            self.phase = JoinPhase.RELEASED
             effects.append(release)
-        if self._released and not self._settles_at:
-            self.settled = True
+        if self.phase is JoinPhase.RELEASED and self._settles_at is None:
+            self.phase = JoinPhase.SETTLED
         return effects
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next; None if only an event can change anything."""
-        times = [at for at in (self._next_round_at, self._next_batch_at) if at is not None]
-        if self._settles_at:
-            times.append(self._settles_at)
-        if not self._released:
+        times = [at for at in (self._next_round_at, self._next_batch_at, self._settles_at) if at is not None]
+        if self.phase is JoinPhase.HELD:
             times += self._release_times()
         return min(times, default=None)
 
@@ -305,8 +310,8 @@ class JoinState:
         self._has_lost |= bool(lost)
         # Growth must not hold back announcements for ever.
         waited_too_long = self._listed_since is not None and now >= self._listed_since + 2 * JOIN_WAIT_MAX_S
-        may_wait = self._released or not waited_too_long
-        if len(names) > self._most_members and may_wait and not self.settled:
+        may_wait = self.phase is JoinPhase.RELEASED or (self.phase is JoinPhase.HELD and not waited_too_long)
+        if len(names) > self._most_members and may_wait:
             self._most_members = len(names)
             self._settles_at = now + ALONE_S
         losses = self._lost_at | dict.fromkeys(lost, now)
@@ -337,7 +342,7 @@ class JoinState:
 
     def _missing(self) -> list[IPAddress]:
         """Return the speaker Pods that are neither in memberlist nor being contacted."""
-        left_to_others = self._released and not self._search and self._is_majority()
+        left_to_others = self.phase is not JoinPhase.HELD and not self._search and self._is_majority()
         if left_to_others:
             return []
         pods = self._others or {}
@@ -345,7 +350,7 @@ class JoinState:
         return [address for address in outside if address not in self._in_flight]
 
     def _is_growing(self) -> bool:
-        return self._forming and bool(self._settles_at)
+        return self._forming and self._settles_at is not None
 
     def _release(self, now: float) -> Released | None:
         if self._others is None:
@@ -358,7 +363,7 @@ class JoinState:
         overdue = self._listed_since is not None and now >= self._listed_since + self._wait_limit_s()
         waited_for_more_answers = self._answered_at is not None and now >= self._answered_at + SETTLE_S
         answered_and_done = self._answered_at is not None and not self._in_flight
-        joined_by_others = len(self._members) > 1 and not self._settles_at
+        joined_by_others = len(self._members) > 1 and self._settles_at is None
         has_joined = waited_for_more_answers or answered_and_done or joined_by_others
         if has_joined and (self._next_batch_at is None or overdue):
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
