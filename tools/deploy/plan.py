@@ -199,19 +199,10 @@ def _merge(cluster: Cluster, release: Release, users_values: Values, record: Rec
     in_release = values.users_part(release.values)
     if users_values.origin:
         shell.note(f"{file} will be created from {users_values.origin}.")
-    if users_values.origin or not release.exists:
-        last = {}
-        last_revision = release.revision
-    elif (remembered := _remembered(cluster, release, record)) is not None:
-        last = remembered
-        last_revision = record.revision
-    else:
-        revisions = installation.earlier_revisions(cluster, release)
-        last = history.last_deployed(in_file, file.stat().st_ctime, in_release, revisions)
-        last_revision = history.last_revision_of(in_file, release.descriptions) or release.revision
-    kept = merge.three_way(last, in_file, in_release, overwrite).kept
+    last_deployed, last_revision = _last_deployment(cluster, release, users_values, in_file, record)
+    kept = merge.three_way(last_deployed, in_file, in_release, overwrite).kept
     disputed = _set_by_another_file(cluster, release, in_file, kept, last_revision)
-    merged = merge.three_way(last, in_file, in_release, overwrite, disputed)
+    merged = merge.three_way(last_deployed, in_file, in_release, overwrite, disputed)
     if merged.changed:
         values.require_content(users_values, release)
     _require_no_conflict(merged, file, overwrite, disputed)
@@ -222,6 +213,22 @@ def _merge(cluster: Cluster, release: Release, users_values: Values, record: Rec
     for difference in merged.kept:
         shell.note(f"  {difference.as_comparison()}")
     return merged
+
+
+def _last_deployment(
+    cluster: Cluster, release: Release, users_values: Values, in_file: Document, record: Record
+) -> tuple[Document, int]:
+    """Return the values that this file has last deployed, and in which revision. Without a record, Helm's history tells."""
+    has_never_deployed = users_values.origin or not release.exists
+    if has_never_deployed:
+        return {}, release.revision
+    remembered = _remembered(cluster, release, record)
+    if remembered is not None:
+        return remembered, record.revision
+    revisions = installation.earlier_revisions(cluster, release)
+    edited_at = users_values.file.stat().st_ctime
+    inferred = history.last_deployed(in_file, edited_at, values.users_part(release.values), revisions)
+    return inferred, history.last_revision_of(in_file, release.descriptions) or release.revision
 
 
 def _set_by_another_file(
