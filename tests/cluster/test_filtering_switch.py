@@ -267,8 +267,8 @@ def play_all_events(site):
     scan(site)
     maintain(site)
     roll_out(site)
-    pause(site)
     cut_power_and_boot(site)
+    pause(site)  # Last, because detection is slow for a minute after a false alarm.
     site.remove()
 
 
