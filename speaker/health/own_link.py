@@ -1,9 +1,9 @@
 """Decides whether this node's link to the clients is bad. A pure state machine.
 
 It flaps if it loses carrier twice within a minute (flapping.py), unless all nodes do, as when a switch reboots.
-It is lossy if a witness (witnesses.py) answers it badly, and most nodes well (tally.py).
+It is lossy if a router (witnesses.py) answers it badly, and most nodes well (tally.py).
 
-Trouble between the speakers is no evidence. It only decides how often the witnesses are asked:
+Trouble between the speakers is no evidence. It only decides how often the routers are asked:
 
     pace       when                                                 what it shows
     RESTING    all is well                                          nothing is sent
@@ -26,10 +26,10 @@ from speaker.health import tally
 from speaker.health.flapping import Flaps
 from speaker.health.messages import LinkQuery, LinkReport
 from speaker.health.tally import Loss, Tally
-from speaker.health.witness_log import WitnessLog
+from speaker.health.witness_log import RouterLog
 
 WATCH_S: Final = 15.0
-"""How long the witnesses are asked after a member was missed, or has returned."""
+"""How long the routers are asked after a member was missed, or has returned."""
 CONFIRM_S: Final = 20.0
 """How long an outage waits for another node to confirm that it had none."""
 URGENT_QUERY_S: Final = 0.5
@@ -40,7 +40,7 @@ _REPORT_LASTS_S: Final = 2.0
 _LOSSES_TO_ASK: Final = 3
 
 
-class WitnessPace(Enum):
+class RouterPace(Enum):
     """How often this node probes its routers, as the seconds between two requests."""
 
     RESTING = math.inf
@@ -66,7 +66,7 @@ class OwnLink:
     def __init__(self, now: float) -> None:
         self.loss: Loss | None = None
         self.compared_nodes: Sequence[NodeName] = ()
-        self.log = WitnessLog()
+        self.log = RouterLog()
         self._flaps = Flaps(now)
         self._unconfirmed_outage: tuple[float, float] | None = None
         """The start and end of the last outage, until another node says that it kept its own."""
@@ -89,7 +89,7 @@ class OwnLink:
         """Whether the link keeps failing."""
         return self._flaps.is_flapping
 
-    # When to ask the witnesses
+    # When to ask the routers
 
     def start_watching(self, now: float) -> None:
         """Probe the routers for the next WATCH_S, because a member was missed or has returned."""
@@ -103,13 +103,13 @@ class OwnLink:
     def _counts_until(self) -> float:
         return max(self._loses_pings_until, self._count_for_others_until)
 
-    def pace(self, now: float) -> WitnessPace:
+    def pace(self, now: float) -> RouterPace:
         """Return how often the routers should be probed now."""
         if now < self._counts_until:
-            return WitnessPace.COUNTING
+            return RouterPace.COUNTING
         if now < self._watch_until:
-            return WitnessPace.WATCHING
-        return WitnessPace.RESTING
+            return RouterPace.WATCHING
+        return RouterPace.RESTING
 
     # This node's evidence
 
@@ -150,7 +150,7 @@ class OwnLink:
         return math.inf
 
     def _awaits_loss_verdict(self, now: float) -> bool:
-        if (self.loss is not None and self.loss.is_minority) or self.pace(now) is not WitnessPace.COUNTING:
+        if (self.loss is not None and self.loss.is_minority) or self.pace(now) is not RouterPace.COUNTING:
             return False
         own = tally.total(self._own_tallies(now).values())
         return own.lost >= _LOSSES_TO_ASK and own.share > tally.TOLERATED
@@ -186,23 +186,23 @@ class OwnLink:
         self._judge_loss(now)
 
     def _judge_loss(self, now: float) -> None:
-        by_witness = self._own_tallies(now)
-        own = tally.total(by_witness.values())
-        if self.pace(now) is not WitnessPace.COUNTING or own.share <= tally.TOLERATED:
+        by_router = self._own_tallies(now)
+        own = tally.total(by_router.values())
+        if self.pace(now) is not RouterPace.COUNTING or own.share <= tally.TOLERATED:
             self.loss = None
         elif self.loss is None or not self.loss.is_minority:  # Another node's later fault does not mend this link.
-            self.loss = tally.compare(own, self._others_tallies(by_witness)) or self.loss
+            self.loss = tally.compare(own, self._others_tallies(by_router)) or self.loss
 
     def _own_tallies(self, now: float) -> dict[str, Tally]:
         return self.log.tallies(since=self.log.lossy_since(now))
 
     def _others_tallies(self, own: dict[str, Tally]) -> dict[NodeName, Tally]:
         """Return each compared node's counts for the routers to which this one has lost requests; zero if they are unknown."""
-        lossy_witnesses = {witness for witness, counted in own.items() if counted.lost}
+        lossy_routers = {router for router, counted in own.items() if counted.lost}
         tallies = dict.fromkeys(self.compared_nodes, Tally())
         for node, (report, _) in self._reports.items():
-            if lossy_witnesses <= report.tallies.keys():
-                tallies[node] = tally.total(report.tallies[witness] for witness in lossy_witnesses)
+            if lossy_routers <= report.tallies.keys():
+                tallies[node] = tally.total(report.tallies[router] for router in lossy_routers)
         return tallies
 
     def wake_at(self, now: float) -> float | None:

@@ -16,7 +16,7 @@ QUIET_S: Final = 30.0
 """After this time without a lost ping, the loss is over."""
 _LOSSES_TO_REPORT: Final = 20
 _REPORT_AFTER_S: Final = 30.0
-"""How long ping loss must last before it is reported. By then the witnesses have usually shown whose link is bad."""
+"""How long ping loss must last before it is reported. By then the routers have usually shown whose link is bad."""
 _REPORTED_FROM: Final = 2 * TOLERATED
 
 

@@ -24,7 +24,7 @@ from speaker.health.messages import LinkQuery, LinkReport, Message
 from speaker.health.own_link import OwnLink
 from speaker.health.ping_loss import PingLoss
 from speaker.health.tally import Loss
-from speaker.health.witness_requests import WitnessRequests
+from speaker.health.witness_requests import RouterRequests
 from speaker.layer2.arp_budget import ArpBudget
 
 STARVATION_LASTS_S: Final = 15.0
@@ -50,13 +50,13 @@ class Reliability:
         self.impairments: Mapping[ImpairmentKind, Impairment] = {}
         self.memberlist_has_carrier = True
         self.listeners: list[Callable[[], None]] = []
-        """Called after each change of the link or the members, and after each round of requests to the witnesses."""
+        """Called after each change of the link or the members, and after each round of requests to the routers."""
         self._exchange = exchange
         self._membership = exchange.membership
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._own_link = OwnLink(self._loop.time())
-        self.requests = WitnessRequests(self._own_link, self._membership.peers, open_sockets, budget, self._update)
+        self.requests = RouterRequests(self._own_link, self._membership.peers, open_sockets, budget, self._update)
         self._memberlist_link: InterfaceName | None = None
 
         # What memberlist shows is only reported.
@@ -84,7 +84,7 @@ class Reliability:
     def follow(self, world: World, own: Mapping[InterfaceAddress, Link]) -> None:
         """Update the routers to probe and the carrier state from a snapshot. `own` has this node's address in each subnet."""
         networks = witnesses.client_networks(world, own)
-        self.requests.witnesses = witnesses.choose(networks)
+        self.requests.routers = witnesses.choose(networks)
         dead_links = {link.name for link in world.links if not is_live(link)}
         if self._memberlist_link not in dead_links:  # An interface may lose its addresses with its carrier.
             address = self._membership.address
@@ -151,7 +151,7 @@ class Reliability:
 
     def _shares_a_router(self, node: NodeName) -> bool:
         addresses = self._exchange.speakers.health.get(node, NodeHealth()).addresses
-        return any(witness.source in address.network for witness in self.requests.witnesses for address in addresses)
+        return any(router.source in address.network for router in self.requests.routers for address in addresses)
 
     # The result
 

@@ -1,6 +1,6 @@
-"""Records which of this node's ARP and NDP requests its routers, the "witnesses", have answered. Pure.
+"""Records which of this node's ARP and NDP requests its routers have answered. Pure.
 
-A request counts toward loss only if the witness has answered the one before it. So an outage, however long, is one lost
+A request counts toward loss only if the router has answered the one before it. So an outage, however long, is one lost
 request.
 """
 
@@ -23,12 +23,12 @@ CLEAN_S: Final = 15.0
 @dataclass(slots=True)
 class _Result:
     at: float
-    witness: IPAddress
+    router: IPAddress
     tally: Tally
     busy: bool
 
 
-class WitnessLog:
+class RouterLog:
     """A history of the ARP and NDP requests to this node's routers, and whether each was answered.
 
     Times are those at which requests were sent.
@@ -36,29 +36,29 @@ class WitnessLog:
 
     def __init__(self) -> None:
         self.is_silent = False
-        """Whether all witnesses have been silent for longer than a pause."""
+        """Whether all routers have been silent for longer than a pause."""
         self._first_miss_at = math.inf
         self._answering: set[IPAddress] = set()
         self._results: deque[_Result] = deque()
         self._first_loss_at = -math.inf
         self._last_loss_at = -math.inf
 
-    def record(self, witness: IPAddress, at: float, *, answered: bool, counts_loss: bool, busy: bool) -> None:
+    def record(self, router: IPAddress, at: float, *, answered: bool, counts_loss: bool, busy: bool) -> None:
         """Record whether a router has answered a request, and update the loss and outage counts."""
-        if counts_loss and witness in self._answering:
-            self._count(witness, at, answered=answered, busy=busy)
+        if counts_loss and router in self._answering:
+            self._count(router, at, answered=answered, busy=busy)
         if answered:
-            self._answering.add(witness)
+            self._answering.add(router)
             self._first_miss_at = math.inf
         else:
-            self._answering.discard(witness)
+            self._answering.discard(router)
             self._first_miss_at = min(self._first_miss_at, at)
         self.is_silent = at - self._first_miss_at > PAUSE_S
 
-    def record_late_answer(self, witness: IPAddress) -> None:
+    def record_late_answer(self, router: IPAddress) -> None:
         """Count a router's last lost request as answered after all. ARP does not say which request an answer belongs to."""
         for result in reversed(self._results):
-            if result.witness == witness and result.tally.lost:
+            if result.router == router and result.tally.lost:
                 result.tally = Tally(answered=1)
                 return
 
@@ -72,8 +72,8 @@ class WitnessLog:
         self._first_miss_at = math.inf
         self._answering.clear()
 
-    def _count(self, witness: IPAddress, at: float, *, answered: bool, busy: bool) -> None:
-        self._results.append(_Result(at, witness, Tally(answered=1) if answered else Tally(lost=1), busy))
+    def _count(self, router: IPAddress, at: float, *, answered: bool, busy: bool) -> None:
+        self._results.append(_Result(at, router, Tally(answered=1) if answered else Tally(lost=1), busy))
         while self._results[0].at < at - KEPT_S:
             self._results.popleft()
         if answered:
@@ -90,8 +90,8 @@ class WitnessLog:
 
     def tallies(self, since: float, *, with_busy: bool = False) -> dict[str, Tally]:
         """Return the answered and lost requests for each router. `with_busy` includes those sent while the link was busy."""
-        by_witness = defaultdict(list)
+        by_router = defaultdict(list)
         for result in self._results:
             if result.at >= since and (with_busy or not result.busy):
-                by_witness[result.witness].append(result.tally)
-        return {str(witness): total(tallies) for witness, tallies in by_witness.items()}
+                by_router[result.router].append(result.tally)
+        return {str(router): total(tallies) for router, tallies in by_router.items()}

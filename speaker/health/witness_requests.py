@@ -20,8 +20,8 @@ from speaker.health.datapath.probe_sockets import DataPathSockets
 from speaker.health.datapath.probes import Resolve
 from speaker.health.datapath.targets import ProbeGroup
 from speaker.health.link_load import LinkLoad
-from speaker.health.own_link import OwnLink, WitnessPace
-from speaker.health.witnesses import Witness
+from speaker.health.own_link import OwnLink, RouterPace
+from speaker.health.witnesses import Router
 from speaker.layer2.arp_budget import ArpBudget
 
 FULL_PACE_NODES: Final = 20
@@ -32,7 +32,7 @@ In a larger cluster each speaker asks less often, so that a router never gets mo
 RETRY_S: Final = 1.0
 
 
-class WitnessRequests:
+class RouterRequests:
     """The task that sends ARP and NDP requests to this node's routers, to test its link.
 
     Keep run() running. The results go to `own_link`, and `on_round` is called after each round.
@@ -46,7 +46,7 @@ class WitnessRequests:
         budget: ArpBudget,
         on_round: Callable[[], None],
     ) -> None:
-        self.witnesses: Sequence[Witness] = ()
+        self.routers: Sequence[Router] = ()
         self._own_link = own_link
         self._peers = peers
         self._open_sockets = open_sockets
@@ -57,7 +57,7 @@ class WitnessRequests:
 
     def follow_pace(self, now: float) -> None:
         """Wake run() if the routers should be probed now."""
-        if self.witnesses and self._own_link.pace(now) is not WitnessPace.RESTING:
+        if self.routers and self._own_link.pace(now) is not RouterPace.RESTING:
             self._must_ask.set()
 
     async def run(self) -> None:
@@ -81,16 +81,16 @@ class WitnessRequests:
         log = self._own_link.log
         macs: dict[IPAddress, bytes] = {}
         loads: defaultdict[InterfaceName, LinkLoad] = defaultdict(LinkLoad)
-        while asked := self.witnesses:
+        while asked := self.routers:
             due_at = self._now()
             pace = self._own_link.pace(due_at)
-            if pace is WitnessPace.RESTING:
+            if pace is RouterPace.RESTING:
                 return
-            for link in {witness.link for witness in asked}:
+            for link in {router.link for router in asked}:
                 loads[link.name].observe(sockets.counters(link), due_at)
 
             # After a miss, the request is a broadcast: the router may have another MAC address now.
-            requests = [_request(witness, macs.get(witness.address)) for witness in asked]
+            requests = [_request(router, macs.get(router.address)) for router in asked]
             await send_round(sockets, requests, self._budget)
             sent_at = self._now()
             log.held_back(sent_at - due_at)
@@ -100,12 +100,12 @@ class WitnessRequests:
 
             for address, link, _ in asked:
                 busy = loads[link.name].is_busy
-                log.record(address, sent_at, answered=address in macs, counts_loss=pace is WitnessPace.COUNTING, busy=busy)
+                log.record(address, sent_at, answered=address in macs, counts_loss=pace is RouterPace.COUNTING, busy=busy)
             for address in replies.repeated:
                 log.record_late_answer(address)
             self._on_round()
 
-    def _interval_s(self, pace: WitnessPace) -> float:
+    def _interval_s(self, pace: RouterPace) -> float:
         """Return the time until the next round, with jitter, and longer in a large cluster.
 
         It varies, or one node could lose every race for a router's rate limit.
@@ -115,6 +115,6 @@ class WitnessRequests:
         return pace.value * slowdown * random.uniform(0.5, 1.5)  # noqa: S311 - No secret.
 
 
-def _request(witness: Witness, mac: bytes | None) -> Resolve:
-    group = ProbeGroup("", witness.link, witness.source, peers={}, faulty=frozenset())
-    return Resolve(group, witness.address, mac)
+def _request(router: Router, mac: bytes | None) -> Resolve:
+    group = ProbeGroup("", router.link, router.source, peers={}, faulty=frozenset())
+    return Resolve(group, router.address, mac)

@@ -1,4 +1,4 @@
-"""Chooses the "witnesses": the routers on the clients' networks that this node probes to test its own link. Pure."""
+"""Chooses the routers on the clients' networks that this node probes to test its own link. Pure."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from speaker.decide.health import OFF_LINK
 from speaker.decide.world import Link, World
 from speaker.health.datapath import targets
 
-WITNESSES_MAX: Final = 2
+ROUTERS_MAX: Final = 2
 """The most routers that a node probes. Each gets up to five requests a second, as far as the ARP budget allows."""
 
 
-class Witness(NamedTuple):
+class Router(NamedTuple):
     """A router to probe by ARP or NDP, with the interface and source address to use."""
 
     address: IPAddress
@@ -60,7 +60,7 @@ def client_networks(world: World, own: Mapping[InterfaceAddress, Link]) -> list[
     return networks
 
 
-def choose(networks: list[ClientNetwork]) -> list[Witness]:
+def choose(networks: list[ClientNetwork]) -> list[Router]:
     """Return the routers to probe. One IP family is enough for an interface, because both use the same link."""
     versions: dict[InterfaceName, int] = {}
     chosen = []
@@ -70,5 +70,5 @@ def choose(networks: list[ClientNetwork]) -> list[Witness]:
             continue
         version = versions.setdefault(network.link.name, network.own.version)
         if version == network.own.version:
-            chosen += [Witness(router, network.link, network.own.ip) for router in network.routers]
-    return chosen[:WITNESSES_MAX]
+            chosen += [Router(address, network.link, network.own.ip) for address in network.routers]
+    return chosen[:ROUTERS_MAX]

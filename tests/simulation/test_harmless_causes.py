@@ -27,7 +27,7 @@ N1_IP, N2_IP, _ = (replace(ip, policy="Local") for ip in layout_with_homes(len(N
 """Layer 2 IPs for which n1 and n2 win the election."""
 CLUSTER_IP = replace(N2_IP, policy="Cluster")
 ROUTED_IP = story.Ip(host=126, mode="bgp-graceful", policy="Local", workloads=("web",))
-"""Its router is the gateway, so there is only one witness."""
+"""Its router is the gateway, so it has only one to probe."""
 BFD_IP = replace(ROUTED_IP, mode="bgp-graceful-bfd")
 BEHIND_UPLINK = ("n2", "n3")
 PAUSE = story.Pause(node="n1", seconds=2)

@@ -313,7 +313,7 @@ def test_a_lossy_node_gives_up_its_ips_until_it_is_repaired(size, sending, recei
         (3, 3, 0.2, False, {"n1", "n2", "n3"}),
         (2, 1, 0.2, False, {"n1", "n2"}),
     ],
-    ids=["slight", "everywhere", "no witness", "two nodes without a witness"],
+    ids=["slight", "everywhere", "no router", "two nodes without a router"],
 )
 def test_loss_without_evidence_against_a_node_moves_nothing(size, lossy, share, gateway, reporting, recommended):
     async def script(controls, owners):
@@ -341,7 +341,7 @@ def test_the_highest_tolerated_loss_moves_nothing(recommended):
 
 
 @both_installs
-@pytest.mark.parametrize("gateway", [True, False], ids=["witness", "no witness"])
+@pytest.mark.parametrize("gateway", [True, False], ids=["router", "no router"])
 def test_a_loss_of_five_percent_is_reported(gateway, recommended):
     async def script(controls, _):
         set_loss(controls, [controls.node("n1")], 0.05)

@@ -115,7 +115,7 @@ class Cell:
     """Whether the event hits the only node that can serve all Services on the IP."""
     all_hit: bool = False
     """Whether the event hits all of those nodes, or all nodes with a Pod of the Service."""
-    witness: bool = True
+    has_router: bool = True
     """Whether the IP's network has the nodes' gateway or a BGP router."""
     minority: bool = True
     """Whether the event hits fewer than half of the nodes on the IP's network."""
@@ -258,7 +258,7 @@ def _returns_with_api(cell: Cell) -> bool:
 
 def _can_leave_bad_link(cell: Cell) -> bool:
     """Return whether the speakers notice a bad link, and can take all of this traffic off it."""
-    return cell.witness and not cell.needs_kubernetes and not cell.all_hit and not cell.inside
+    return cell.has_router and not cell.needs_kubernetes and not cell.all_hit and not cell.inside
 
 
 def _can_leave_lossy_link(cell: Cell) -> bool:

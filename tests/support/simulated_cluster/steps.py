@@ -75,7 +75,7 @@ class StepLog:
             shares_ip=len(service.ip.workloads) > 1,
             only_node=len(common) == 1 and common.issubset(concerned),
             all_hit=common.issubset(concerned) or with_pod.issubset(concerned),
-            witness=has_gateway or service.pool.router is not None,
+            has_router=has_gateway or service.pool.router is not None,
             minority=2 * len(concerned) < len(on_network),
             default_hold_time=cluster.layout.default_hold_time,
             nodes=len(on_network),

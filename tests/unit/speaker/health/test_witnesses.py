@@ -1,4 +1,4 @@
-"""A witness is a router on a network through which clients arrive."""
+"""A node probes the routers of the networks through which clients arrive."""
 
 from ipaddress import ip_address, ip_interface
 
@@ -29,7 +29,7 @@ def chosen(*pools, peers=(), vlan_gateways=(), second_gateways=()):
     config = replace(a_config(advertisement, pools=pools), peers=tuple(peers))
     world = a_world(config=config, node={"a": Node("a", addresses=(ip_address("192.0.2.11"),))})
     networks = witnesses.client_networks(world, {ip_interface(address): link for address, link in own.items()})
-    return [f"{witness.address} from {witness.source}" for witness in witnesses.choose(networks)]
+    return [f"{router.address} from {router.source}" for router in witnesses.choose(networks)]
 
 
 @pytest.mark.parametrize(
@@ -41,16 +41,16 @@ def chosen(*pools, peers=(), vlan_gateways=(), second_gateways=()):
         ([ON_SECOND], []),
     ],
 )
-def test_the_gateway_is_a_witness_only_in_a_subnet_with_a_pool(pools, expected):
+def test_the_gateway_is_probed_only_in_a_subnet_with_a_pool(pools, expected):
     assert chosen(*pools) == expected
 
 
-def test_a_link_local_gateway_is_a_witness_for_an_ipv6_pool():
+def test_a_link_local_gateway_is_probed_for_an_ipv6_pool():
     pool = a_pool("six", "2001:db8:2::100", "2001:db8:2::110")
     assert chosen(pool, second_gateways=["fe80::1"]) == ["fe80::1 from 2001:db8:2::11"]
 
 
-def test_the_gateway_of_a_service_vlan_is_a_witness():
+def test_the_gateway_of_a_service_vlan_is_probed():
     assert chosen(ON_SECOND, vlan_gateways=["198.51.100.1/24"]) == ["198.51.100.1 from 198.51.100.11"]
 
 
@@ -64,10 +64,10 @@ def test_the_gateway_of_a_service_vlan_is_a_witness():
     ],
     ids=["second network", "beside the gateway", "multihop", "unnumbered"],
 )
-def test_with_bgp_the_gateway_is_a_witness_only_for_a_multihop_peer(peer, expected):
+def test_with_bgp_the_gateway_is_probed_only_for_a_multihop_peer(peer, expected):
     assert chosen(ROUTED, peers=[peer]) == expected
 
 
 def test_few_routers_are_asked():
     peers = [a_peer(f"192.0.2.{host}") for host in range(2, 9)]
-    assert len(chosen(ROUTED, peers=peers)) == witnesses.WITNESSES_MAX
+    assert len(chosen(ROUTED, peers=peers)) == witnesses.ROUTERS_MAX

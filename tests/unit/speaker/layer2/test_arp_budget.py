@@ -4,7 +4,7 @@ from ipaddress import IPv6Address
 
 import pytest
 
-from speaker.health.witness_log import WitnessLog
+from speaker.health.witness_log import RouterLog
 from speaker.layer2.arp_budget import RETRY_S, SHARED_MIN, WINDOW_S, ArpBudget
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult, ProbeScheduler, SendProbe
 from tests.support.builders_speaker import ETH0, ETH1, VIP
@@ -92,7 +92,7 @@ def test_any_number_of_new_ips_is_probed_within_seconds(ip_count):
 
 @pytest.mark.parametrize(("held_s", "is_silent"), [(0, True), (2.8, False)])
 def test_the_wait_of_a_link_test_is_no_silence(held_s, is_silent):
-    log = WitnessLog()
+    log = RouterLog()
     log.record(VIP, 0, answered=False, counts_loss=True, busy=False)
     log.held_back(held_s)
     log.record(VIP, 3, answered=False, counts_loss=True, busy=False)
