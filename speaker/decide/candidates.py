@@ -5,7 +5,7 @@ is also among the best nodes for the Service's group: all Services that share it
 The best nodes are those that serve the most Services of the group. For example, if the nodes A and B
 are eligible for one Service, and B and C for another on the same IP, the only candidate is B.
 
-A "handicap" is the points that a node gets for serving badly, such as for poor health (handicaps.py).
+A penalty is the points that a node gets for serving badly, such as for poor health (group_penalties.py).
 Most nodes have none.
 """
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 from config.model import NodeName
 from speaker.decide import election, sharing
 from speaker.decide.election import Ineligible, Match, elect
-from speaker.decide.handicaps import Handicaps, handicaps_of
+from speaker.decide.group_penalties import Penalties, penalties_of
 from speaker.decide.sharing import Group
 from speaker.decide.world import Service, World
 
@@ -37,22 +37,22 @@ def rank(
     match: Match,
     candidates: tuple[NodeName, ...],
     world: World,
-    handicaps: Handicaps,
+    penalties: Penalties,
     limit: int | None = None,
 ) -> tuple[NodeName, ...]:
-    """Sort the nodes of an election, winner first: by fewest penalty points (`handicaps`), then by preference, then by hash.
+    """Sort the nodes of an election, winner first: by fewest penalty points, then by preference, then by hash.
 
     With a `limit`, only the first `limit` places are certain, although more nodes may be returned.
     """
     if limit is not None:
-        # elect() ignores handicaps, so ask it for one spare node for each that may drop to the end.
-        limit += len(handicaps)
+        # elect() ignores penalties, so ask it for one spare node for each that may drop to the end.
+        limit += len(penalties)
     preference_scores = election.scores(match, world.cluster)
     ranking = elect(group.election_ip, candidates, preference_scores, limit)
-    if not handicaps:
+    if not penalties:
         return ranking
-    # The sort is stable, so equal handicaps keep the order of elect().
-    return tuple(sorted(ranking, key=lambda node: handicaps.get(node, 0)))
+    # The sort is stable, so equal penalties keep the order of elect().
+    return tuple(sorted(ranking, key=lambda node: penalties.get(node, 0)))
 
 
 def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[NodeName]:
@@ -62,6 +62,6 @@ def as_good_as(node: NodeName, service: Service, world: World) -> frozenset[Node
         return frozenset()
     group = sharing.group_of(service, world)
     candidates = candidates_for(service, group, match, world)
-    handicaps = handicaps_of(group, world)
-    max_handicap = handicaps.get(node, 0)
-    return frozenset(candidate for candidate in candidates if handicaps.get(candidate, 0) <= max_handicap)
+    penalties = penalties_of(group, world)
+    max_penalty = penalties.get(node, 0)
+    return frozenset(candidate for candidate in candidates if penalties.get(candidate, 0) <= max_penalty)

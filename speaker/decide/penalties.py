@@ -35,7 +35,7 @@ def _bounds(network: Network) -> tuple[int, int]:
     return int(network.network_address), int(network.broadcast_address)
 
 
-def penalties(services: Iterable[Service], world: World) -> Mapping[NodeName, int]:
+def for_health(services: Iterable[Service], world: World) -> Mapping[NodeName, int]:
     """Return the election penalty of each unhealthy node, summed over the IPs of Services that are elected together."""
     if not _faulty(world.cluster) and not partial_subnets(world.cluster):
         return {}

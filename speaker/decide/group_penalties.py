@@ -1,7 +1,7 @@
-"""Gives points, a "handicap", to the nodes that would serve a group of Services badly.
+"""Gives penalty points to the nodes that would serve a group of Services badly.
 
 A group is the Services that share IPs. In its layer 2 election, a node ranks behind all nodes with
-fewer points. Most nodes have none.
+fewer points. Most nodes have none. The points for poor health come from penalties.py.
 """
 
 from __future__ import annotations
@@ -17,51 +17,51 @@ from speaker.decide.health import LAST_RANK, Stopping
 from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
-Handicaps: TypeAlias = Mapping[NodeName, float]
+Penalties: TypeAlias = Mapping[NodeName, float]
 
-# Handicaps for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
+# Penalties for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
 # node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.
-_INCOMPLETE_HANDICAP = 2
+_INCOMPLETE_PENALTY = 2
 """The node lacks a port or an IP family, so some requests fail now. This weighs like a health fault."""
-_TERMINATING_HANDICAP = 0.5
+_TERMINATING_PENALTY = 0.5
 """The node serves, but will stop soon. This is below 1, so it only orders nodes that are otherwise as good."""
-_MISSING_POD_HANDICAP = 0.25
+_MISSING_POD_PENALTY = 0.25
 """The node serves, but the IP would move again when a crashed Pod recovers. This only breaks ties."""
-_PREEMPT_DELAY_HANDICAP = 0.03125
-"""The largest handicap of a node in its preempt delay. It is the weakest tie-breaker, and smaller if it has waited longer."""
-MAY_SHUT_DOWN_HANDICAP = 0.375
+_PREEMPT_DELAY_PENALTY = 0.03125
+"""The largest penalty of a node in its preempt delay. It is the weakest tie-breaker, and smaller if it has waited longer."""
+MAY_SHUT_DOWN_PENALTY = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is
 worse."""
 _DEGRADED_BESIDE_TERMINATING = 0.4375
-"""The handicap of a degraded node beside terminating Pods. It probably still forwards, while those are certain to stop."""
+"""The penalty of a degraded node beside terminating Pods. It probably still forwards, while those are certain to stop."""
 
 
-def handicaps_of(group: Group, world: World) -> Handicaps:
+def penalties_of(group: Group, world: World) -> Penalties:
     """Return the penalty points that rank nodes lower in an election, for poor health or unsuitable local endpoints."""
-    return sharing.for_group(_handicaps, group, world)
+    return sharing.for_group(_penalties, group, world)
 
 
-def _handicaps(group: Group, world: World) -> Handicaps:
-    handicaps: defaultdict[NodeName, float] = defaultdict(float, penalties.penalties(group.services, world))
+def _penalties(group: Group, world: World) -> Penalties:
+    points: defaultdict[NodeName, float] = defaultdict(float, penalties.for_health(group.services, world))
     for node in _nodes_that_may_shut_down(world.cluster):
-        handicaps[node] += MAY_SHUT_DOWN_HANDICAP
+        points[node] += MAY_SHUT_DOWN_PENALTY
     for node, delay in penalties.preempt_delays(world.cluster).items():
-        handicaps[node] += _PREEMPT_DELAY_HANDICAP * delay.rank / LAST_RANK
+        points[node] += _PREEMPT_DELAY_PENALTY * delay.rank / LAST_RANK
     local_services = [service for service in group.services if service.policy is TrafficPolicy.LOCAL]
     if not local_services:
-        return handicaps
+        return points
 
     terminating_nodes = _terminating_nodes(local_services, world)
     if terminating_nodes:
         for node in penalties.merely_degraded(group.services, world):
-            handicaps[node] = _DEGRADED_BESIDE_TERMINATING
+            points[node] = _DEGRADED_BESIDE_TERMINATING
     for node in terminating_nodes:
-        handicaps[node] += _TERMINATING_HANDICAP
+        points[node] += _TERMINATING_PENALTY
     for node in _incomplete_nodes(local_services, world):
-        handicaps[node] += _INCOMPLETE_HANDICAP
+        points[node] += _INCOMPLETE_PENALTY
     for node, fraction in _missing_pod_fractions(local_services, world).items():
-        handicaps[node] += _MISSING_POD_HANDICAP * fraction
-    return handicaps
+        points[node] += _MISSING_POD_PENALTY * fraction
+    return points
 
 
 @lru_cache(maxsize=2)  # A Cluster is compared by identity.
