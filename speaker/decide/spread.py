@@ -1,8 +1,8 @@
 """Spreads IPs evenly over their candidate nodes, deviating little from the hash order.
 
-This is the election mode `lb.metallb-py.io/election: balanced` of an L2Advertisement, called "spread" in code because a
-memberlist profile is also named balanced. Every speaker computes the whole assignment and must get the same result, so it
-depends on no clock, previous owner or event order. An IP only goes to one of its best candidates.
+This is the election mode `lb.metallb-py.io/election: balanced` of an L2Advertisement. Every speaker computes the whole
+assignment and must get the same result, so it depends on no clock, previous owner or event order.
+An IP only goes to one of its best candidates.
 """
 
 from __future__ import annotations

@@ -159,7 +159,7 @@ def test_sharers_leave_a_node_together() -> None:
 
 
 def balanced_world(*services: Service, ours: bool = True) -> World:
-    config = a_config(an_advertisement(election=Election.SPREAD))
+    config = a_config(an_advertisement(election=Election.BALANCED))
     world = a_world("a b c", *services, config=config)
     return replace(world, cluster=replace(world.cluster, all_ours=ours))
 
@@ -186,7 +186,7 @@ def test_balanced_mode_uses_hash_beside_metallb() -> None:
 
 def test_preference_and_termination_outweigh_balance() -> None:
     services = many(10)
-    config = a_config(an_advertisement(election=Election.SPREAD, prefer={10: labelled(rack="1")}))
+    config = a_config(an_advertisement(election=Election.BALANCED, prefer={10: labelled(rack="1")}))
     world = a_world("a b c", *services, config=config, node={"b": Node(NodeName("b"), {"rack": "1"})})
     world = replace(world, cluster=replace(world.cluster, all_ours=True))
     assert {winner_of(one, world) for one in services} == {"b"}
