@@ -20,7 +20,7 @@ EVERY_RANGE: Final = 0
 """Stands for more than RANGES_MAX ranges, for which memberlist metadata has no room."""
 
 
-class Evidence(msgspec.Struct, frozen=True, array_like=True):
+class SteeringFacts(msgspec.Struct, frozen=True, array_like=True):
     """What a node publishes about its ability to serve forwarded packets."""
 
     has_tunnel: bool = False

@@ -22,7 +22,7 @@ from config.model import IPAddress, NodeName
 from speaker.bgp.advertising import eligibility
 from speaker.decide import election
 from speaker.decide.election import Ineligible
-from speaker.decide.evidence import Evidence
+from speaker.decide.evidence import SteeringFacts
 from speaker.decide.health import Steers, peer_id
 from speaker.decide.shares import NO_RETURN_ROUTE
 from speaker.decide.world import Node, Service, TrafficPolicy
@@ -95,7 +95,7 @@ def _prefer_working_nodes(candidates: _Candidates, address: IPAddress, inputs: S
     """Prefer the nodes whose links, BGP sessions and health checks work."""
 
     def dead_links(node: NodeName) -> int:
-        return sum(_evidence(node, inputs).is_unplugged(link.subnets) for link in inputs.links)
+        return sum(_steering_facts(node, inputs).is_unplugged(link.subnets) for link in inputs.links)
 
     candidates.prefer(dead_links, "its interface to a router has no carrier")
     if inputs.needs_route:
@@ -116,7 +116,7 @@ def _prefer_full_service(candidates: _Candidates, inputs: ShareInputs) -> None:
 
 def _require_return_route(candidates: _Candidates, address: IPAddress, inputs: ShareInputs) -> None:
     """Leave out the nodes that have no route to remote clients, and so cannot reply."""
-    without_route = {node for node in candidates.nodes if address.version in _evidence(node, inputs).unrouted}
+    without_route = {node for node in candidates.nodes if address.version in _steering_facts(node, inputs).unrouted}
     most_have_none = 2 * len(without_route) > len(candidates.nodes)  # Then the clients must be reachable without one.
     if not most_have_none:
         candidates.require(lambda node: node not in without_route, NO_RETURN_ROUTE)
@@ -129,8 +129,8 @@ def _require_forwarding(candidates: _Candidates, inputs: ShareInputs) -> None:
     candidates.require(lambda node: health[node].steers is Steers.READY, "its speaker is starting")
 
 
-def _evidence(node: NodeName, inputs: ShareInputs) -> Evidence:
-    return inputs.cluster.health[node].evidence or Evidence()
+def _steering_facts(node: NodeName, inputs: ShareInputs) -> SteeringFacts:
+    return inputs.cluster.health[node].steering_facts or SteeringFacts()
 
 
 def _unserved(node: NodeName, inputs: ShareInputs) -> int:

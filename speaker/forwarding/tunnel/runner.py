@@ -9,7 +9,7 @@ from typing import Final
 
 from config.model import NodeName
 from metallb_py.kernel.timer import wait_until
-from speaker.decide.evidence import Evidence
+from speaker.decide.evidence import SteeringFacts
 from speaker.decide.world import World
 from speaker.forwarding.model.tunnel import PORT, TunnelEnd, TunnelState, has_tunnel, mac_of
 from speaker.forwarding.tunnel.device import OpenTunnel
@@ -141,14 +141,14 @@ class Tunnel:
         world = self._world
         open_to = self._tests.having(Verdict.OPEN)
         is_blocked = not open_to and self._tests.having(Verdict.BLOCKED)
-        evidence = Evidence(
+        steering_facts = SteeringFacts(
             has_tunnel=bool(self._end.index),
             unnumbered=() if self._layout is None else self._layout.unnumbered,
             unrouted=self._return_routes.lacking,
             unplugged=unplugged_subnets(world),
         )
         closed_to = self._tests.having(Verdict.BLOCKED, Verdict.ABSENT)
-        state = TunnelState(self._end, open_to, closed_to, self._error or (BLOCKED if is_blocked else ""), evidence)
+        state = TunnelState(self._end, open_to, closed_to, self._error or (BLOCKED if is_blocked else ""), steering_facts)
         if state != self.state:
             self.state = state
             self._changed()

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 import pytest
 from msgspec.structs import replace
 
-from speaker.decide.evidence import Evidence, covers
+from speaker.decide.evidence import SteeringFacts, covers
 from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.world import Node
 from speaker.forwarding import published
@@ -159,7 +159,7 @@ def test_a_node_with_a_speaker_gets_packets_only_once_it_has_answered(state, is_
 )
 def test_a_node_offers_to_take_a_share_only_if_its_tunnel_is_not_in_doubt(state, other_has_tunnel, expected):
     world = a_world()
-    health = {"b": NodeHealth(evidence=Evidence(has_tunnel=other_has_tunnel))}
+    health = {"b": NodeHealth(steering_facts=SteeringFacts(has_tunnel=other_has_tunnel))}
     world = replace(world, cluster=replace(world.cluster, health=health))
     assert published.steers(ForwardingPhase.ACTIVE, state, world) is expected
     assert published.steers(ForwardingPhase.OFF, state, world) is Steers.NO
