@@ -25,7 +25,7 @@ from controller.decide.world import Service, family_of
 class Turn(IntEnum):
     """The groups of Services, from the strongest claim to none."""
 
-    HOLDER = auto()
+    CURRENT_USER = auto()
     """Its status has an IP that it can keep, and only the other family changes."""
     REQUEST = auto()
     """It requests particular IPs."""
@@ -88,7 +88,7 @@ class AllocationOrder:
             return self._turn_by_host_part(request)
         keeps_current_ip = recoverable[0] in in_status
         if keeps_current_ip:
-            return Turn.HOLDER
+            return Turn.CURRENT_USER
         if family_of(recoverable) is request.family:
             return Turn.HAD_ALL
         return Turn.HAD_ONE
@@ -105,14 +105,14 @@ class AllocationOrder:
 
     def _turn_by_requested_ips(self, service: Service, in_status: tuple[IPAddress, ...]) -> Turn:
         if any(address in service.wanted_addresses for address in in_status):
-            return Turn.HOLDER
+            return Turn.CURRENT_USER
         if not service.wanted_host_part:
             return Turn.REQUEST
         request = self.request_of(service)
         if not had_requested_host_part(request, self.ledger):
             return Turn.HOST_PART_REQUEST
         if any(map(service.requests, in_status)):
-            return Turn.HOLDER
+            return Turn.CURRENT_USER
         if any(map(self.ledger.is_orphaned, request.retained)):
             return Turn.RETAINED_HOST_PART
         return Turn.REQUEST

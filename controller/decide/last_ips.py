@@ -59,7 +59,7 @@ class LastIPs:
             oldest = next(iter(self._entries))
             self._forget(oldest, ledger)
 
-    def note_holder(self, service: Service, held: tuple[IPAddress, ...], ledger: Ledger) -> None:
+    def note_user(self, service: Service, held: tuple[IPAddress, ...], ledger: Ledger) -> None:
         """Forget what is outdated once an existing Service has these IPs. Those who shared them may still return."""
         if not held or not self._entries:
             return
@@ -67,8 +67,8 @@ class LastIPs:
         if service.sharing.key:
             return
         for address in held:
-            for former_holder in sorted(self._services.get(address, ())):
-                self._drop_address(former_holder, address, ledger)
+            for former_user in sorted(self._services.get(address, ())):
+                self._drop_address(former_user, address, ledger)
 
     def reapply(self, ledger: Ledger) -> None:
         """Defer the IPs in a rebuilt ledger, and forget those that are in none of its pools."""

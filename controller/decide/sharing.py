@@ -19,7 +19,7 @@ Port = tuple[str, int]
 """Protocol and number: TCP 53 and UDP 53 are different ports."""
 
 NAMED_MAX: Final = 20
-"""The most holders that a message names."""
+"""The most users that a message names."""
 
 
 class Sharing(msgspec.Struct, frozen=True, weakref=True):
@@ -45,39 +45,37 @@ NOT_SHARED = Sharing()
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """Why a Service cannot share an IP with its holders; `port` is set for a port conflict."""
+    """Why a Service cannot share an IP with its users; `port` is set for a port conflict."""
 
     address: IPAddress
     service: ServiceKey
-    holders: tuple[ServiceKey, ...]
+    users: tuple[ServiceKey, ...]
     cause: str
     port: Port | None = None
 
     def __str__(self) -> str:
-        holders = ", ".join(self.holders[:NAMED_MAX])
-        if len(self.holders) > NAMED_MAX:
-            holders += f" and {len(self.holders) - NAMED_MAX} more"
+        users = ", ".join(self.users[:NAMED_MAX])
+        if len(self.users) > NAMED_MAX:
+            users += f" and {len(self.users) - NAMED_MAX} more"
         if self.port is not None:
             protocol, number = self.port
-            return f'port {protocol}/{number} is already in use on "{self.address}" by {holders}'
-        return (
-            f'can\'t change sharing key for "{self.service}", address also in use by {holders} ({self.address}: {self.cause})'
-        )
+            return f'port {protocol}/{number} is already in use on "{self.address}" by {users}'
+        return f'can\'t change sharing key for "{self.service}", address also in use by {users} ({self.address}: {self.cause})'
 
 
 def conflict(
-    service: ServiceKey, sharing: Sharing, address: IPAddress, holders: Iterable[tuple[ServiceKey, Sharing]]
+    service: ServiceKey, sharing: Sharing, address: IPAddress, users: Iterable[tuple[ServiceKey, Sharing]]
 ) -> Conflict | None:
-    """Return why the Service cannot share an IP with its holders; None if it can."""
-    other_holders = sorted((holder, theirs) for holder, theirs in holders if holder != service)
-    for _, theirs in other_holders:
+    """Return why the Service cannot share an IP with its users; None if it can."""
+    other_users = sorted((user, theirs) for user, theirs in users if user != service)
+    for _, theirs in other_users:
         cause = _incompatibility(sharing, theirs)
         if cause:
-            return Conflict(address, service, tuple(holder for holder, _ in other_holders), cause)
-    for holder, theirs in other_holders:
+            return Conflict(address, service, tuple(user for user, _ in other_users), cause)
+    for user, theirs in other_users:
         shared = sharing.ports & theirs.ports
         if shared:
-            return Conflict(address, service, (holder,), "the port is in use", min(shared))
+            return Conflict(address, service, (user,), "the port is in use", min(shared))
     return None
 
 

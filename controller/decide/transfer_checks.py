@@ -70,7 +70,7 @@ def _pool_blocker(source: Service, target: Service, ledger: Ledger) -> str:
 
 
 def _sharing_blocker(source: Service, target: Service, ledger: Ledger) -> str:
-    """Check that the target can share the IPs with the source's other co-holders."""
+    """Check that the target can share the IPs with the source's fellow users."""
     clash = ledger.conflict(target.key, source.recorded.addresses, target.sharing, ignoring=source.key)
     if clash is None:
         return ""

@@ -3,7 +3,7 @@
 The cache lags behind our writes: responses get lost, watch events arrive late, and other clients write too.
 controller/decide/plan.py uses this module to know which state to assume and what to write next.
 
-Guarantee: an IP is written to its new holder only after it is gone from the old holder's status, or after the old holder
+Guarantee: an IP is written to its new user only after it is gone from the old user's status, or after the old user
 records a transfer to the new one. Otherwise no reader sees an IP on two Services that may not share it.
 
 Pure; resource versions are compared as numbers.
@@ -185,8 +185,8 @@ class Writes:
         if desired is None:
             return False
         for address in desired.after.addresses:
-            for former_holder in self._leaving.get(address, ()):
-                if former_holder != key and not self._transfers_to(former_holder, key):
+            for former_user in self._leaving.get(address, ()):
+                if former_user != key and not self._transfers_to(former_user, key):
                     return True
         return False
 

@@ -140,8 +140,8 @@ class GatewayRequests:
         wanted = self._wanted_by(gateway)
         ours = [service for service in self.services_of(gateway) if serves(self.lb_class, service.load_balancer_class)]
         if ours:
-            holders = [service for service in ours if set(wanted) <= set(service.recorded.addresses)]
-            candidates = holders or ours
+            users = [service for service in ours if set(wanted) <= set(service.recorded.addresses)]
+            candidates = users or ours
             oldest = min(candidates, key=lambda service: service.age)
             self._requests[gateway] = (oldest.key, wanted)
         if not self._by_gateway.get(gateway):

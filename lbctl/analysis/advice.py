@@ -25,7 +25,7 @@ from lbctl.output.shell import shell_text
 from metallb_py.kube.objects import Service
 
 _DAEMON_MISSING: Final = frozenset({"LB033", "LB050", "LB054"})
-_SECOND_HOLDER: Final = frozenset({"LB020", "LB071", "LB091"})
+_USED_TWICE: Final = frozenset({"LB020", "LB071", "LB091"})
 _KEEP_API_SERVERS_IP: Final = (
     "This is the API server's IP, so leave it there. Remove it from the pool, and give the Service another IP."
 )
@@ -37,7 +37,7 @@ def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Fi
     """Return the finding with a remedy for this installation, and for the Service that it is about."""
     if facts.is_absent and finding.code in _DAEMON_MISSING:
         return replace(finding, advice=f"{facts.not_installed}. To install it, see docs/how-to/install.md.")
-    if finding.code in _SECOND_HOLDER and any(finding.names(str(ip)) for ip in api_server_ips.off_nodes(facts)):
+    if finding.code in _USED_TWICE and any(finding.names(str(ip)) for ip in api_server_ips.off_nodes(facts)):
         return replace(finding, advice=_KEEP_API_SERVERS_IP)
     if finding.code in _UNEQUAL_SPEAKERS and facts.runs_metallb:
         return replace(finding, advice=_FINISH_MIGRATION)
@@ -64,7 +64,7 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             where = f"the pool that {pool} names" if pool else "one pool"
             return f"Set {request} to IPs from {where}, or add the IPs to that pool. `lbctl pools` lists the ranges."
         case "LB006":
-            return how_to_share(service, facts) or _move_holders(service, facts)
+            return how_to_share(service, facts) or _move_users(service, facts)
         case "LB009" if peers := bgp_reason.peers_without_advertisement(service, facts):
             return (
                 f"No BGPAdvertisement selects this Service, so BGPPeer {peers} gets no route to it. Create one for its pool, "
@@ -137,10 +137,10 @@ def how_to_share(service: Service, facts: Facts) -> str:
         conflict = planner.ledger.obstacle(address, requester.sharing)
         if conflict is None:
             continue
-        holder = planner.services[conflict.holders[0]]
-        if holder is requester or holder.sharing.key != requester.sharing.key:
+        user = planner.services[conflict.users[0]]
+        if user is requester or user.sharing.key != requester.sharing.key:
             continue
-        lead = f"To share {address} with {holder.key},"
+        lead = f"To share {address} with {user.key},"
         if conflict.port is not None:
             protocol, number = conflict.port
             return f"{lead} move one of them off port {number}/{protocol}. If both need it, this Service needs another IP."
@@ -163,19 +163,19 @@ def _ips_with_its_key(key: ServiceKey, planner: Planner) -> Iterator[IPAddress]:
                 yield address
 
 
-def _move_holders(service: Service, facts: Facts) -> str:
+def _move_users(service: Service, facts: Facts) -> str:
     """Return the remedy of LB006 if the Services that have the requested IP do not request it; otherwise empty."""
     planner = planner_of(facts)
     requester = None if planner is None else planner.services.get(ServiceKey(service.key))
     if planner is None or requester is None:
         return ""
     conflict = planner.ledger.conflict(requester.key, requester.wanted_addresses, requester.sharing)
-    if conflict is None or any(planner.services[holder].wanted_addresses for holder in conflict.holders):
+    if conflict is None or any(planner.services[user].wanted_addresses for user in conflict.users):
         return ""
-    holders = join_limited(conflict.holders, 3)
+    users = join_limited(conflict.users, 3)
     return (
-        f"{conflict.address} went to {holders} without a request. Unless clients rely on that, request another IP for "
-        f"{holders} with metallb.io/loadBalancerIPs; this Service then gets its IP. "
+        f"{conflict.address} went to {users} without a request. Unless clients rely on that, request another IP for "
+        f"{users} with metallb.io/loadBalancerIPs; this Service then gets its IP. "
         f"To prevent this, list static IPs in the pool's annotation {RESERVED}."
     )
 

@@ -207,8 +207,8 @@ def _requested_twice(requesters: Sequence[_Requester]) -> Iterator[tuple[Documen
         if conflict is None:
             ledger.claim(service.key, service.wanted_addresses, service.sharing)
             continue
-        holders = join_limited([holder.removeprefix("/") for holder in conflict.holders], 3)
+        users = join_limited([user.removeprefix("/") for user in conflict.users], 3)
         cause = conflict.cause if conflict.port is None else f"both use port {conflict.port[1]}/{conflict.port[0]}"
-        message = f"{conflict.address} is also requested by {holders}, and cannot be shared: {cause}"
+        message = f"{conflict.address} is also requested by {users}, and cannot be shared: {cause}"
         remedy = "request another IP, or give both the same metallb.io/allow-shared-ip and different ports"
         yield _warning(requester.document, "requested-twice", message, remedy)

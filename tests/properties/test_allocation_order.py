@@ -193,8 +193,8 @@ class Step:
                 assert service.policy is FamilyPolicy.REQUIRE_DUAL
                 same_pool = [other for other in self.free_for(service) if self.pool_of[other] == self.pool_of[ip]]
                 has_partner = any(other.version != ip.version for other in same_pool)
-                went_to_holder = any(ip in ips and ips & self.old[key] for key, ips in self.new.items())
-                assert not has_partner or went_to_holder
+                went_to_user = any(ip in ips and ips & self.old[key] for key, ips in self.new.items())
+                assert not has_partner or went_to_user
         self.seen["kept one family"] += bool(old & new and old - new)
 
     def check_choice(self, service, old, new, memory):

@@ -76,8 +76,8 @@ class Reference:
         for one in self.shown.values():
             if one.load_balancer and not one.recorded.addresses:
                 for address in set(one.wanted_addresses) & set(everything) if one.wanted_addresses else everything:
-                    holders = [(each.key, each.sharing) for each in self.shown.values() if address in each.recorded.addresses]
-                    assert conflict(one.key, one.sharing, address, holders) is not None, f"{one.key} could have {address}"
+                    users = [(each.key, each.sharing) for each in self.shown.values() if address in each.recorded.addresses]
+                    assert conflict(one.key, one.sharing, address, users) is not None, f"{one.key} could have {address}"
 
 
 def all_of(one: AddressRange) -> list[IPAddress]:

@@ -1,4 +1,4 @@
-"""An IP has one holder, stays with it and is never stolen; and an incremental plan equals a full one."""
+"""An IP has one user, stays with it and is never stolen; and an incremental plan equals a full one."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ def test_planning_is_idempotent(some: list[Service], config: Config, nodes: Node
 
 @UNTIMED
 @given(SERVICES, st.sampled_from(CONFIGS))
-def test_an_address_has_one_holder_and_is_never_stolen(some: list[Service], config: Config) -> None:
+def test_an_address_has_one_user_and_is_never_stolen(some: list[Service], config: Config) -> None:
     world = a_world(*some, config=config)
     decisions = plan(world)
     assert_shared(world.services, held(decisions))

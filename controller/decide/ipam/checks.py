@@ -28,7 +28,7 @@ def assign(
     *,
     already_assigned: bool = False,
 ) -> Allocation | Refusal:
-    """Return an Allocation of exactly these IPs, if their pool allows the Service and their holders can share.
+    """Return an Allocation of exactly these IPs, if their pool allows the Service and their users can share.
 
     This only checks, and changes nothing. `already_assigned` says that the IPs are in the Service's
     status. It may then keep them even if they are reserved or retained for others.

@@ -4,7 +4,7 @@ Only the planner (plan.py, planning/) writes it. The planner rebuilds it from th
 startup and when the pools change. Lookups cost the same with 10 Services as with 10,000.
 
 The states of an IP. They overlap: a shared IP can be held by one Service and retained for another.
-    held      A Service, its "holder", has it. A shared IP has several holders.
+    held      A Service, its "user", has it. A shared IP has several users.
     retained  An IP that is kept for a deleted Service, in case that is recreated (retention.py).
     reserved  An IP that the pool's configuration excludes from auto-assignment.
     unusable  An IP that cannot work, such as a node's own (unusable.py).
@@ -72,7 +72,7 @@ class Changes(msgspec.Struct):
     retaining_pools_changed: bool = False
     """A pool got its first retained IP or lost its last. Refusals say whether a pool has any."""
     new_claimant: bool = False
-    """An IP got an additional holder, was claimed again after its release, or was retained. The
+    """An IP got an additional user, was claimed again after its release, or was retained. The
     refusal of a requested or shared IP says who has it."""
     pool_ran_out: bool = False
     """The last free IP in one family of a pool was taken. Refusals name the exhausted families."""
@@ -97,7 +97,7 @@ class _Union:
 
 
 class Ledger:
-    """IPs and their holders, and the free space of every pool.
+    """IPs and their users, and the free space of every pool.
 
     It stores three facts:
 
@@ -133,10 +133,10 @@ class Ledger:
         # Held IPs.
         self._addresses: dict[ServiceKey, tuple[IPAddress, ...]] = {}
         self._sharing: dict[ServiceKey, Sharing] = {}
-        self._holders: dict[int, dict[int, Collection[ServiceKey]]] = {4: {}, 6: {}}
-        """The holders of each IP, by version and number. Several holders are a view of their SharerIndex."""
+        self._users: dict[int, dict[int, Collection[ServiceKey]]] = {4: {}, 6: {}}
+        """The users of each IP, by version and number. Several users are a view of their SharerIndex."""
         self._sharers: dict[tuple[int, int], SharerIndex] = {}
-        """An index of the holders of each IP that has several, by version and number."""
+        """An index of the users of each IP that has several, by version and number."""
         self._shareable: dict[SharingGroup, ShareableAddresses] = {}
         """The held IPs that auto-assignment may give to further Services with the same sharing key."""
 
@@ -152,7 +152,7 @@ class Ledger:
         self._deferred: dict[PoolFamily, dict[int, None]] = {}
         """The numbers of the deferred IPs that are not skipped, oldest first. The spaces pass over them."""
         for version in VERSIONS:
-            self._taken[version] = _Union(self._holders[version], self._retained[version])
+            self._taken[version] = _Union(self._users[version], self._retained[version])
             for pool in config.pools.values():
                 self._spaces[pool.name, version] = self._new_space(pool, version)
                 self._deferred[pool.name, version] = {}
@@ -244,9 +244,9 @@ class Ledger:
         """Yield every Service with its addresses."""
         yield from self._addresses.items()
 
-    def holders_of(self, address: IPAddress) -> Collection[ServiceKey]:
+    def users_of(self, address: IPAddress) -> Collection[ServiceKey]:
         """Return the Services that hold the address, valid until the next claim or release."""
-        return self._holders[address.version].get(int(address), ())
+        return self._users[address.version].get(int(address), ())
 
     def conflict(
         self,
@@ -255,46 +255,46 @@ class Ledger:
         sharing: Sharing = NOT_SHARED,
         ignoring: ServiceKey | None = None,
     ) -> Conflict | None:
-        """Return why the Service cannot share these IPs with their holders; None if it can.
+        """Return why the Service cannot share these IPs with their users; None if it can.
 
-        `ignoring` is a holder that does not count, such as the Service that hands the IPs over.
+        `ignoring` is a user that does not count, such as the Service that hands the IPs over.
         """
         for address in addresses:
             rivals = self._rivals(address.version, int(address), sharing)
             if not rivals:
                 continue
-            others = [(holder, self._sharing[holder]) for holder in rivals if holder != ignoring]
+            others = [(user, self._sharing[user]) for user in rivals if user != ignoring]
             clash = conflict(service, sharing, address, others)
             if clash is None:
                 continue
             if clash.port is not None:
                 return clash
-            all_others = set(self.holders_of(address)) - {service, ignoring}
-            return msgspec.structs.replace(clash, holders=tuple(sorted(all_others)))
+            all_others = set(self.users_of(address)) - {service, ignoring}
+            return msgspec.structs.replace(clash, users=tuple(sorted(all_others)))
         return None
 
     def first_with_key(self, pool: PoolName, version: int, key: str) -> IPAddress | None:
-        """Return the pool's first IP that auto-assignment tries for a sharing key, because its holders have that key."""
+        """Return the pool's first IP that auto-assignment tries for a sharing key, because its users have that key."""
         shareable = self._shareable.get((key, pool, version))
         if shareable is None:
             return None
         return _address(version, shareable.positions[0].number)
 
     def obstacle(self, address: IPAddress, sharing: Sharing) -> Conflict | None:
-        """Return why a further Service cannot share an IP. Unlike conflict(), it names only one holder."""
+        """Return why a further Service cannot share an IP. Unlike conflict(), it names only one user."""
         rivals = self._rivals(address.version, int(address), sharing)
-        others = [(holder, self._sharing[holder]) for holder in rivals]
+        others = [(user, self._sharing[user]) for user in rivals]
         clash = conflict(ServiceKey(""), sharing, address, others)
         if clash is None or clash.port is not None:
             return clash
-        incompatible = (holder for holder in sorted(self.holders_of(address)) if not sharing.allows(self._sharing[holder]))
-        return msgspec.structs.replace(clash, holders=(next(incompatible),))
+        incompatible = (user for user in sorted(self.users_of(address)) if not sharing.allows(self._sharing[user]))
+        return msgspec.structs.replace(clash, users=(next(incompatible),))
 
     def _rivals(self, version: int, number: int, sharing: Sharing) -> Collection[ServiceKey]:
-        """Return the holders of an IP that decide whether a Service can share it."""
+        """Return the users of an IP that decide whether a Service can share it."""
         index = self._sharers.get((version, number))
         if index is None:
-            return self._holders[version].get(number, ())
+            return self._users[version].get(number, ())
         return index.rivals(sharing)
 
     # The search for an available IP.
@@ -367,7 +367,7 @@ class Ledger:
         if number in self._retained[version]:
             return False
         rivals = self._rivals(version, number, sharing)
-        return all(sharing.allows(self._sharing[holder]) for holder in rivals)
+        return all(sharing.allows(self._sharing[user]) for user in rivals)
 
     def _position(self, version: int, number: int) -> Position:
         pool_range = self._find_range(version, number)
@@ -407,7 +407,7 @@ class Ledger:
     def retain(self, service: ServiceKey, addresses: tuple[IPAddress, ...]) -> None:
         """Retain IPs for a deleted Service, which excludes them from auto-assignment.
 
-        An IP stays retained until each retain() of it is undone. A shared IP may still have holders.
+        An IP stays retained until each retain() of it is undone. A shared IP may still have users.
         Retained IPs count against the quota of the Service's namespace.
         """
         namespace = _namespace(service)
@@ -455,16 +455,16 @@ class Ledger:
         """Make a formerly retained IP available for allocation or sharing."""
         version = address.version
         number = int(address)
-        holders = self.holders_of(address)
-        if not holders:
+        users = self.users_of(address)
+        if not users:
             self.changes.freed.add((version, number))
             self._return_to_space(version, number)
             return
-        sharing = self._sharing[next(iter(holders))]  # All holders have the same sharing key.
+        sharing = self._sharing[next(iter(users))]  # All users have the same sharing key.
         if sharing.key:
-            # Other Services may share the IP again, as if one of its holders had left.
+            # Other Services may share the IP again, as if one of its users had left.
             self.changes.freed.add((version, number))
-            self._shareable_lost_holder(address, sharing, was_last=False)
+            self._shareable_lost_user(address, sharing, was_last=False)
 
     def is_retained(self, address: IPAddress) -> bool:
         """Return whether the IP is retained for a deleted Service."""
@@ -504,7 +504,7 @@ class Ledger:
             return
         self.release(service)
         for address in addresses:
-            self._add_holder(service, address, sharing)
+            self._add_user(service, address, sharing)
         if addresses:
             self._addresses[service] = addresses
             self._sharing[service] = sharing
@@ -514,58 +514,58 @@ class Ledger:
         released = self._addresses.pop(service, ())
         sharing = self._sharing.pop(service, NOT_SHARED)
         for address in released:
-            self._remove_holder(service, address, sharing)
+            self._remove_user(service, address, sharing)
         return released
 
-    def _add_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
+    def _add_user(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
         version = address.version
         number = int(address)
         if not sharing.key and (version, number) in self.changes.freed:
-            # The IP was freed a moment ago, but its new holder does not share it. So it is no
+            # The IP was freed a moment ago, but its new user does not share it. So it is no
             # longer a reason to try all waiting Services again.
             self.changes.freed.discard((version, number))
             self.changes.new_claimant = True
-        holders = self._holders[version]
-        if number in holders:
+        users = self._users[version]
+        if number in users:
             if (version, number) not in self._sharers:
-                self._sharers[version, number] = self._index_of(holders[number])
+                self._sharers[version, number] = self._index_of(users[number])
             self._sharers[version, number].add(service, sharing)
-            holders[number] = self._sharers[version, number].holders.keys()
+            users[number] = self._sharers[version, number].users.keys()
             self.changes.new_claimant = True
         else:
-            holders[number] = (service,)
+            users[number] = (service,)
             self._count_in_use(address, 1)
             self._add_shareable(address, sharing)
         self.namespaces.add(_namespace(service), address)
         self._count_orphaned(address, 1)
         self._note_if_pool_ran_out(address)
 
-    def _remove_holder(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
+    def _remove_user(self, service: ServiceKey, address: IPAddress, sharing: Sharing) -> None:
         version = address.version
         number = int(address)
-        holders = self._holders[version]
+        users = self._users[version]
         index = self._sharers.get((version, number))
         if index is not None:
             index.remove(service, sharing)
-            if len(index.holders) == 1:
-                holders[number] = tuple(index.holders)
+            if len(index.users) == 1:
+                users[number] = tuple(index.users)
                 del self._sharers[version, number]
         else:
-            del holders[number]
+            del users[number]
             self._count_in_use(address, -1)
             self._return_to_space(version, number)
-        # Even if holders remain, this Service's ports are free now.
+        # Even if users remain, this Service's ports are free now.
         self.changes.freed.add((version, number))
         self.namespaces.remove(_namespace(service), address)
         self._count_orphaned(address, -1)
-        self._shareable_lost_holder(address, sharing, was_last=index is None)
+        self._shareable_lost_user(address, sharing, was_last=index is None)
 
     # Upkeep of the indexes and counters.
 
-    def _index_of(self, holders: Iterable[ServiceKey]) -> SharerIndex:
+    def _index_of(self, users: Iterable[ServiceKey]) -> SharerIndex:
         index = SharerIndex()
-        for holder in holders:
-            index.add(holder, self._sharing[holder])
+        for user in users:
+            index.add(user, self._sharing[user])
         return index
 
     def _return_to_space(self, version: int, number: int) -> None:
@@ -593,18 +593,18 @@ class Ledger:
         return (sharing.key, pool.name, address.version)
 
     def _add_shareable(self, address: IPAddress, sharing: Sharing) -> None:
-        """Offer an IP that got its first holder to other Services with the same sharing key."""
+        """Offer an IP that got its first user to other Services with the same sharing key."""
         group = self._sharing_group(address, sharing)
         if group is not None:
             shareable = self._shareable.setdefault(group, ShareableAddresses())
             shareable.add(self._position(address.version, int(address)))
 
-    def _shareable_lost_holder(self, address: IPAddress, sharing: Sharing, *, was_last: bool) -> None:
+    def _shareable_lost_user(self, address: IPAddress, sharing: Sharing, *, was_last: bool) -> None:
         group = self._sharing_group(address, sharing)
         if group is None:
             return
         shareable = self._shareable[group]
-        shareable.holder_left(self._position(address.version, int(address)), was_last=was_last)
+        shareable.user_left(self._position(address.version, int(address)), was_last=was_last)
         if not shareable.positions:
             del self._shareable[group]
 
@@ -643,16 +643,16 @@ class Ledger:
 
     def check_invariants(self) -> None:
         """Recompute the indexes and counters from the holdings, and compare."""
-        holders: defaultdict[IPAddress, list[ServiceKey]] = defaultdict(list)
+        users: defaultdict[IPAddress, list[ServiceKey]] = defaultdict(list)
         for service, addresses in self._addresses.items():
             assert addresses, service
             for address in addresses:
-                holders[address].append(service)
+                users[address].append(service)
         assert self._sharing.keys() == self._addresses.keys()
-        assert self._in_use == self._count_by_pool(holders)
+        assert self._in_use == self._count_by_pool(users)
         assert self._retained_in_pool == self._count_by_pool(self._retained_references().keys())
-        self._check_holders(holders)
-        self._check_shareable(holders)
+        self._check_users(users)
+        self._check_shareable(users)
         self._check_free_ips()
         self._check_references()
 
@@ -675,21 +675,21 @@ class Ledger:
                 counts[pool_range.pool.name, address.version] += 1
         return counts
 
-    def _check_holders(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
-        assert len(holders) == len(self._holders[4]) + len(self._holders[6])
-        shared = {(ip.version, int(ip)): self._index_of(services) for ip, services in holders.items() if len(services) > 1}
+    def _check_users(self, users: Mapping[IPAddress, list[ServiceKey]]) -> None:
+        assert len(users) == len(self._users[4]) + len(self._users[6])
+        shared = {(ip.version, int(ip)): self._index_of(services) for ip, services in users.items() if len(services) > 1}
         assert shared == self._sharers
-        for address, services in holders.items():
-            assert sorted(services) == sorted(self.holders_of(address))
-            all_holders = [(service, self._sharing[service]) for service in services]
-            for service, sharing in all_holders:
-                assert conflict(service, sharing, address, all_holders) is None
+        for address, services in users.items():
+            assert sorted(services) == sorted(self.users_of(address))
+            all_users = [(service, self._sharing[service]) for service in services]
+            for service, sharing in all_users:
+                assert conflict(service, sharing, address, all_users) is None
                 if (address.version, int(address)) in self.changes.freed:
                     assert sharing.key, "a held IP counts as freed only if it can be shared"
 
-    def _check_shareable(self, holders: Mapping[IPAddress, list[ServiceKey]]) -> None:
+    def _check_shareable(self, users: Mapping[IPAddress, list[ServiceKey]]) -> None:
         expected: defaultdict[SharingGroup, list[Position]] = defaultdict(list)
-        for address, services in holders.items():
+        for address, services in users.items():
             group = self._sharing_group(address, self._sharing[services[0]])
             if group is not None:
                 expected[group].append(self._position(address.version, int(address)))
@@ -701,7 +701,7 @@ class Ledger:
         for pool, version in self._spaces:
             free = self.lowest(pool, version)
             if free is not None:
-                assert not self.holders_of(free)
+                assert not self.users_of(free)
                 assert int(free) not in self._retained[version]
                 assert self.pool_unless_skipped(free) == self.pools[pool]
 

@@ -72,17 +72,17 @@ class ShareableAddresses(msgspec.Struct):
     An entry ends with the version of the Service that searched, or edits would pile up port lists."""
 
     def add(self, position: Position) -> None:
-        """Add an IP that got its first holder, so that other Services may share it."""
+        """Add an IP that got its first user, so that other Services may share it."""
         if self.positions and position < self.positions[-1]:
             # A resumed search could skip the new IP.
             self.search_from.clear()
         insort(self.positions, position)
 
-    def holder_left(self, position: Position, *, was_last: bool) -> None:
-        """Record that one of the IP's holders released it."""
+    def user_left(self, position: Position, *, was_last: bool) -> None:
+        """Record that one of the IP's users released it."""
         index = bisect_left(self.positions, position)
         if was_last:
             del self.positions[index]
-        # The holder's ports are free now, so searches that have passed this IP must return to it.
+        # The user's ports are free now, so searches that have passed this IP must return to it.
         for sharing, start in self.search_from.items():
             self.search_from[sharing] = min(start, index)

@@ -1,4 +1,4 @@
-"""An index for the ledger: which of an IP's many holders could conflict with another Service. Pure."""
+"""An index for the ledger: which of an IP's many users could conflict with another Service. Pure."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ _EXAMPLES: Final = 3
 
 
 class SharerIndex(msgspec.Struct):
-    """The holders of one IP that have a sharing key.
+    """The users of one IP that have a sharing key.
 
     They can all share with each other. So they have the same key, and the same backend unless all of them allow different Pods.
     """
 
-    holders: dict[ServiceKey, None] = {}
+    users: dict[ServiceKey, None] = {}
     by_port: dict[Port, ServiceKey] = {}
     by_backend: dict[str, dict[ServiceKey, None]] = {}
     same_pods: dict[ServiceKey, None] = {}
-    """The holders that do not allow different Pods."""
+    """The users that do not allow different Pods."""
 
     def add(self, service: ServiceKey, sharing: Sharing) -> None:
-        """Add a holder."""
-        self.holders[service] = None
+        """Add a user."""
+        self.users[service] = None
         self.by_port.update(dict.fromkeys(sharing.ports, service))
         self.by_backend.setdefault(sharing.backend, {})[service] = None
         if not sharing.different_pods:
             self.same_pods[service] = None
 
     def remove(self, service: ServiceKey, sharing: Sharing) -> None:
-        """Remove a holder."""
-        del self.holders[service]
+        """Remove a user."""
+        del self.users[service]
         for port in sharing.ports:
             del self.by_port[port]
         del self.by_backend[sharing.backend][service]
@@ -45,7 +45,7 @@ class SharerIndex(msgspec.Struct):
         self.same_pods.pop(service, None)
 
     def rivals(self, sharing: Sharing) -> set[ServiceKey]:
-        """Return the holders of these ports, and examples of the others. A Service that can share with them can with all."""
+        """Return the users of these ports, and examples of the others. A Service that can share with them can with all."""
         rivals = {self.by_port[port] for port in sharing.ports if port in self.by_port}
         rivals.update(islice(self.same_pods, _EXAMPLES))
         # One of the backends may be that of `sharing`.

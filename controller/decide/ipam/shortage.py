@@ -80,4 +80,4 @@ def _why_not_shared(name: PoolName, version: int, ledger: Ledger, sharing: Shari
         return f"{address} is retained"
     if conflict.port is not None:
         return str(conflict)
-    return f"{conflict.holders[0]} has {address}, but {conflict.cause}"
+    return f"{conflict.users[0]} has {address}, but {conflict.cause}"

@@ -31,7 +31,7 @@ from controller.decide.world import (
 def settle_all(state: Pass, keys: Iterable[ServiceKey]) -> None:
     """Decide the Services that keep their IPs, and pass the others on to step 2."""
     services = [state.services[key] for key in keys]
-    for service in sorted(services, key=partial(_holders_first, state)):
+    for service in sorted(services, key=partial(_users_first, state)):
         state.waiting.discard(service.key)
         result = state.catching_errors(_settle, service)
         if isinstance(result, Decision):
@@ -43,14 +43,14 @@ def settle_all(state: Pass, keys: Iterable[ServiceKey]) -> None:
             state.needs_ip[service.key] = result  # The Events about any IPs that it lost.
 
 
-def _holders_first(state: Pass, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
+def _users_first(state: Pass, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
     """Return a sort key: Services with IPs first, then by age.
 
-    A Service whose status was overwritten comes last, so that it takes no IP from a holder.
+    A Service whose status was overwritten comes last, so that it takes no IP from a user.
     """
     has_ips = bool(state.writes.assumed(service).addresses)
-    is_holder = has_ips and not _overwritten_ips(state, service)
-    return (not is_holder, service.age)
+    is_user = has_ips and not _overwritten_ips(state, service)
+    return (not is_user, service.age)
 
 
 def _settle(state: Pass, service: Service) -> Decision | NeedsAllocation:

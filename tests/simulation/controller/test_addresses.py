@@ -19,7 +19,7 @@ def test_invariants_hold_for_random_histories() -> None:
     It can fail. Each of these changes of the product was made once, and found:
 
     - a start does not take addresses from the statuses into the ledger
-    - an address is written to its new holder before the old one's status has lost it
+    - an address is written to its new user before the old one's status has lost it
     - a status is written without the resource version that was decided about (rarely: first by seed 322)
     - after a 410 a reflector goes on watching and does not list
 

@@ -172,7 +172,7 @@ def test_a_previous_ipv4_address_is_no_claim_to_a_host_part():
     assert site.pools(lan=NEW) == {"web": "fc02::5", "rival": ""}
 
 
-def test_a_host_part_that_was_retained_in_another_pool_does_not_displace_a_holder():
+def test_a_host_part_that_was_retained_in_another_pool_does_not_displace_a_user():
     rival = a_service("rival", wants="::5", wants_pool="public", keep_for_s=60, **IPV6)
     site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival, public="fc0a::/125")
     site.delete("rival")
@@ -195,8 +195,8 @@ def test_a_retained_host_part_stays_in_its_namespace_until_it_expires(wants, nam
     assert site.put() == {"rival": "fc02::5"}
 
 
-def test_a_host_part_that_is_retained_in_one_pool_stays_with_its_holder_in_another():
-    holder = a_service("www", namespace="shop", wants="::5", wants_pool="dmz", **IPV6)
-    site = site_with(a_service(holds="fc01::5", keep_for_s=60, **IPV6), holder, dmz="fc0a::/125")
+def test_a_host_part_that_is_retained_in_one_pool_stays_with_its_user_in_another():
+    user = a_service("www", namespace="shop", wants="::5", wants_pool="dmz", **IPV6)
+    site = site_with(a_service(holds="fc01::5", keep_for_s=60, **IPV6), user, dmz="fc0a::/125")
     site.delete("web")
     assert site.configure(kept_for_namespace(NEW), kept_for_namespace("fc0b::/125", "dmz")) == {"www": "fc0b::5"}

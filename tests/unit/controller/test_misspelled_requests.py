@@ -64,8 +64,8 @@ def test_a_requested_pool_does_not_stand_in_for_a_misspelled_ip():
 def test_a_service_keeps_its_ip_with_a_warning_and_gets_it_back_with_its_pool():
     site = Site()
     site.pools(lan="10.0.0.0/30")
-    holder = replace(annotated({"metalb.io/address-pool": "x"}), recorded=a_service(holds="10.0.0.2", pool="lan").recorded)
-    assert site.put(holder) == {"web": "10.0.0.2"}
-    assert site.planner.decisions[holder.key].problem_event.reason == "UnknownAnnotation"
+    user = replace(annotated({"metalb.io/address-pool": "x"}), recorded=a_service(holds="10.0.0.2", pool="lan").recorded)
+    assert site.put(user) == {"web": "10.0.0.2"}
+    assert site.planner.decisions[user.key].problem_event.reason == "UnknownAnnotation"
     assert site.pools(other="192.0.2.0/30") == {"web": ""}
     assert site.pools(lan="10.0.0.0/30") == {"web": "10.0.0.2"}

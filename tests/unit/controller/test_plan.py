@@ -42,15 +42,15 @@ class TestAssigning:
         assert decision.recorded == Recorded(addresses("10.0.0.0"), POOL.pools[next(iter(POOL.pools))].name)
         assert decision.events_after_write == (ServiceEvent("Normal", "IPAllocated", 'Assigned IP ["10.0.0.0"]'),)
 
-    def test_refusal_names_the_current_holder(self) -> None:
-        holder = a_service("holder", holds="10.0.0.0", pool="default", sharing_key="k")
-        made = planner(holder, a_service("next", created=5, wants="10.0.0.0", sharing_key="k"))
+    def test_refusal_names_the_current_user(self) -> None:
+        user = a_service("holder", holds="10.0.0.0", pool="default", sharing_key="k")
+        made = planner(user, a_service("next", created=5, wants="10.0.0.0", sharing_key="k"))
         assert "port TCP/80 is already in use" in made.decisions[ServiceKey("default/next")].detail
-        told = change(made, replace(holder, sharing=NOT_SHARED, version="2"))
+        told = change(made, replace(user, sharing=NOT_SHARED, version="2"))
         assert "the other Service has no sharing key" in told["next"].detail
         assert set(told) == {"holder", "next"}
 
-    def test_refusal_names_all_sharing_holders(self) -> None:
+    def test_refusal_names_all_sharing_users(self) -> None:
         first = a_service("first", holds="10.0.0.0", pool="default", sharing_key="k")
         made = planner(first, a_service("next", created=5, wants="10.0.0.0"))
         second = a_service("second", created=9, wants="10.0.0.0", sharing_key="k", ports="TCP/81")
@@ -92,7 +92,7 @@ class TestKeeping:
         assert (decision.outcome, ips(decision)) == (Outcome.KEPT, "10.0.0.3")
         assert made.pending(ServiceKey("default/web")) is None
 
-    def test_holders_are_settled_before_allocation(self) -> None:
+    def test_users_are_settled_before_allocation(self) -> None:
         made = planner(a_service("old", created=1), a_service("holder", created=9, holds="10.0.0.0", pool="default"))
         assert ips(made.decisions[ServiceKey("default/holder")]) == "10.0.0.0"
         assert ips(made.decisions[ServiceKey("default/old")]) == "10.0.0.1"
@@ -420,7 +420,7 @@ class TestDualStack:
         assert ips(decisions["both"]) == "10.0.0.0"
         assert ips(change(made, gone="six")["both"]) == "10.0.0.0 fc00::"
 
-    def test_a_second_address_is_never_taken_from_its_holder(self) -> None:
+    def test_a_second_address_is_never_taken_from_its_user(self) -> None:
         made = planner(
             a_service(
                 "both", created=1, cluster_ips=TWO_IPS, policy=FamilyPolicy.PREFER_DUAL, holds="10.0.0.0", pool="default"
@@ -582,7 +582,7 @@ class TestUnconfirmedWrites:
 
 
 class TestHandingOver:
-    """An address is written to its new holder only after the old one's status has lost it."""
+    """An address is written to its new user only after the old one's status has lost it."""
 
     A, B = ServiceKey("default/a"), ServiceKey("default/b")
 
@@ -599,7 +599,7 @@ class TestHandingOver:
         made.check_invariants()
         return write
 
-    def test_the_new_holder_waits_for_the_write_of_the_old_one(self) -> None:
+    def test_the_new_user_waits_for_the_write_of_the_old_one(self) -> None:
         made = self.handed_over()
         assert ips(made.decisions[self.B]) == "10.0.0.0"
         assert made.pending(self.B) is None
@@ -609,7 +609,7 @@ class TestHandingOver:
         assert made.take_unblocked() == {self.B}
         assert made.pending(self.B) is not None
 
-    def test_write_does_not_wait_for_a_deleted_holder(self) -> None:
+    def test_write_does_not_wait_for_a_deleted_user(self) -> None:
         made = self.handed_over()
         change(made, gone="a")
         assert made.take_unblocked() == {self.B}
@@ -710,9 +710,9 @@ class TestQuota:
         assert [ips(one) for one in made.decisions.values()] == ["10.0.0.0", "10.0.0.1"]
 
     def test_a_waiting_service_reports_the_quota_once_another_has_used_it_up(self) -> None:
-        holder = a_service("holder", namespace="x", holds="10.0.0.0")
+        user = a_service("holder", namespace="x", holds="10.0.0.0")
         waits = a_service("waits", wants="10.0.0.0")
-        made = self.limited(holder, waits, default=1)
+        made = self.limited(user, waits, default=1)
         assert made.decisions[waits.key].reason is Reason.ADDRESS_IN_USE
         assert change(made, a_service("new"))["waits"].reason is Reason.NAMESPACE_QUOTA
 
@@ -738,17 +738,17 @@ class TestQuota:
         assert made.decisions[needs.key].reason is Reason.NAMESPACE_QUOTA
 
     def test_service_at_quota_shares_an_ip_of_its_namespace(self) -> None:
-        holder = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
+        user = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
         joins = a_service("joins", created=1, sharing_key="k", ports="TCP/81")
-        made = self.limited(holder, joins, default=1)
+        made = self.limited(user, joins, default=1)
         assert ips(made.decisions[joins.key]) == "10.0.0.2", "10.0.0.0 is free, but the namespace may have no more"
 
     def test_pair_at_quota_combines_a_shared_and_a_new_ip(self) -> None:
-        holder = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
+        user = a_service("holder", holds="10.0.0.2", pool="default", sharing_key="k")
         pair = a_service(
             "pair", created=1, cluster_ips=TWO_IPS, policy=FamilyPolicy.REQUIRE_DUAL, sharing_key="k", ports="TCP/81"
         )
-        made = self.limited(holder, pair, config=DUAL, default=2)
+        made = self.limited(user, pair, config=DUAL, default=2)
         assert ips(made.decisions[pair.key]) == "10.0.0.2 fc00::"
 
     def test_service_at_quota_shares_an_ip_allocated_in_the_same_pass(self) -> None:
@@ -796,7 +796,7 @@ class TestReserved:
         change(made, gone="c")
         assert ips(made.decisions[ServiceKey("default/b")]) == "", "it is reserved again"
 
-    def test_holder_keeps_a_newly_reserved_ip(self) -> None:
+    def test_user_keeps_a_newly_reserved_ip(self) -> None:
         made = planner(a_service(holds="10.0.0.2", pool="default"))
         assert not change(made, config=self.CONFIG)["web"].events
         assert ips(made.decisions[ServiceKey("default/web")]) == "10.0.0.2"
@@ -827,7 +827,7 @@ class TestAssignedCondition:
         change(made, replace(seen(made, "b", "3"), labels={"a": "b"}))
         assert made.pending(ServiceKey("default/b")) is None
 
-    def test_invalid_request_of_a_holder_keeps_the_condition_true(self) -> None:
+    def test_invalid_request_of_a_user_keeps_the_condition_true(self) -> None:
         made = planner(a_service(holds="10.0.0.0", pool="default", problem="unreadable"))
         write = made.pending(ServiceKey("default/web"))
         assert write is not None
@@ -897,7 +897,7 @@ class TestSharing:
         made = planner(self.sharer("a"), self.sharer("b", ports="TCP/81", **difference), config=ONE)
         assert obstacle in made.decisions[ServiceKey("default/b")].detail
 
-    def test_a_refusal_follows_a_new_holder(self) -> None:
+    def test_a_refusal_follows_a_new_user(self) -> None:
         made = planner(self.sharer("b"), self.sharer("c", ports="TCP/81", backend="app=c"), config=ONE)
         change(made, self.sharer("a", ports="TCP/82"))
         assert "default/a has 10.0.0.0" in made.decisions[ServiceKey("default/c")].detail
@@ -1101,7 +1101,7 @@ class TestOverwrittenStatus:
         decision = change(made, replace(self.overwritten(made, "", condition=None), uid="another"))["web"]
         assert (decision.outcome, decision.reverts) == (Outcome.ASSIGNED, False)
 
-    def test_after_a_restart_it_takes_no_ip_from_a_younger_holder(self) -> None:
+    def test_after_a_restart_it_takes_no_ip_from_a_younger_user(self) -> None:
         service = self.overwritten(self.second_in_the_pool(), "192.0.2.1")
         decisions = change(planner(), service, a_service("young", created=9, holds="10.0.0.1", pool="default"))
         assert (ips(decisions["young"]), ips(decisions["web"])) == ("10.0.0.1", "10.0.0.0")

@@ -121,7 +121,7 @@ def test_retained_ip_can_be_requested_explicitly() -> None:
     assert not harness.planner.retention.entries, "who got another address has none kept back"
 
 
-def test_retention_outlasts_a_temporary_holder() -> None:
+def test_retention_outlasts_a_temporary_user() -> None:
     harness = Harness()
     harness.create(keep_for_s=DAY_S)
     harness.delete("web")
@@ -271,7 +271,7 @@ class TestOverRestarts:
         harness = self.started(resync, older, retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert (harness.ips("web"), harness.ips("older")) == ("10.0.0.0", "10.0.0.1")
 
-    def test_existing_holder_starts_no_retention_period(self) -> None:
+    def test_existing_user_starts_no_retention_period(self) -> None:
         there = a_service("web", holds="10.0.0.0", pool="default", keep_for_s=DAY_S)
         harness = self.started(there, retention={"web": RetentionEntry(addresses("10.0.0.0"), DAY_S)})
         assert harness.planner.retention.wake_at() is None
@@ -299,7 +299,7 @@ class TestBadValues:
             f'10.0.0.0 from pool "default"; {self.PROBLEM}',
         )
 
-    def test_invalid_retention_is_reported_on_an_existing_holder(self) -> None:
+    def test_invalid_retention_is_reported_on_an_existing_user(self) -> None:
         harness = Harness()
         harness.put(a_service(holds="10.0.0.2", pool="default", retention_problem=self.PROBLEM))
         write = harness.planner.pending(WEB)

@@ -35,5 +35,5 @@ def test_ip_can_be_reserved_by_label() -> None:
     assert refused.detail == '"10.0.0.3" is not allowed in config: 10.0.0.3 is reserved for other Services'
 
 
-def test_holder_keeps_an_ip_newly_reserved_for_others() -> None:
+def test_user_keeps_an_ip_newly_reserved_for_others() -> None:
     assert ips(decided(a_service("b", holds="10.0.0.0", pool="default"), config=CONFIG)) == "10.0.0.0"

@@ -124,7 +124,7 @@ def test_gateway_update_or_deletion_changes_the_request() -> None:
     assert not harness.requests.gateway_ips
 
 
-def test_request_applies_to_the_holder_or_else_the_oldest_service() -> None:
+def test_request_applies_to_the_user_or_else_the_oldest_service() -> None:
     harness = Harness(a_gateway("192.0.2.9"), lb_class="ours")
     harness.put(
         of(WEB, a_service("inside", load_balancer=False, lb_class="ours")),

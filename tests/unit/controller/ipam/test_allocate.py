@@ -225,7 +225,7 @@ class TestDualStack:
         )
 
 
-def test_assign_is_a_no_op_for_the_holder() -> None:
+def test_assign_is_a_no_op_for_the_user() -> None:
     ledger = Ledger(a_config(a_pool("a", "10.0.0.0/24")))
     ledger.claim(WEB, addresses("10.0.0.1"))
     assert got(assign(WEB, {}, addresses("10.0.0.1"), ledger)) == ("10.0.0.1", "a")

@@ -16,10 +16,10 @@ def a_ledger(ranges: str = "10.0.0.0/30,fc00::/126", *, avoid_buggy_ips: bool = 
     return Ledger(a_config(a_pool("default", ranges, avoid_buggy_ips=avoid_buggy_ips)))
 
 
-def test_an_address_has_one_holder() -> None:
+def test_an_address_has_one_user() -> None:
     ledger = a_ledger()
     ledger.claim(A, addresses("10.0.0.1"))
-    assert ledger.holders_of(ip_address("10.0.0.1")) == (A,)
+    assert ledger.users_of(ip_address("10.0.0.1")) == (A,)
     clash = ledger.conflict(B, addresses("10.0.0.1"))
     assert (
         str(clash)
@@ -37,7 +37,7 @@ def test_a_claim_replaces_the_one_before() -> None:
     ledger.claim(A, addresses("10.0.0.2 fc00::1"))
     ledger.claim(A, addresses("10.0.0.2 fc00::1"))
     assert ledger.addresses_of(A) == addresses("10.0.0.2 fc00::1")
-    assert ledger.holders_of(ip_address("10.0.0.1")) == ()
+    assert ledger.users_of(ip_address("10.0.0.1")) == ()
     ledger.claim(A, ())
     assert dict(ledger.holdings()) == {}
     ledger.check_invariants()

@@ -67,7 +67,7 @@ class Harness:
 @pytest.mark.parametrize(("family", "wanted"), FAMILIES)
 @parity("Allocator > the same address for the same service again is a no-op")
 @parity("Allocator > a second service without sharing cannot take an address in use, and can once it is released")
-def test_an_address_has_one_holder_until_it_is_released(family: dict[str, Any], wanted: str) -> None:
+def test_an_address_has_one_user_until_it_is_released(family: dict[str, Any], wanted: str) -> None:
     book = Harness(TEST)
     assert book.ask("a", wants=wanted, **family) == wanted
     assert book.ask("a", wants=wanted, **family) == wanted
@@ -84,7 +84,7 @@ def test_avoided_addresses_are_not_given_on_request() -> None:
 
 
 @parity("Allocator > the only user may change its sharing key and its back ends")
-def test_sole_holder_can_change_its_sharing() -> None:
+def test_sole_user_can_change_its_sharing() -> None:
     book = Harness(TEST)
     uses: list[dict[str, Any]] = [
         {"sharing_key": "k"},

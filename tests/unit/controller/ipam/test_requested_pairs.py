@@ -27,18 +27,18 @@ def request_pair(planner, namespace="default"):
     return planner.decisions[service.key].reason
 
 
-def add_holder(planner, ip):
+def add_user(planner, ip):
     version = ip_address(ip).version
-    holder = a_service("holder", wants=ip, cluster_ips=CLUSTER_IPS[version], primary=version, keep_for_s=60.0)
-    planner.handle(Change(services={holder.key: holder}))
-    return holder.key
+    user = a_service("holder", wants=ip, cluster_ips=CLUSTER_IPS[version], primary=version, keep_for_s=60.0)
+    planner.handle(Change(services={user.key: user}))
+    return user.key
 
 
 @either_ip
 def test_pair_with_a_retained_ip_is_only_for_its_namespace(ip):
     planner = a_planner()
-    holder = add_holder(planner, ip)
-    planner.handle(Change(services={holder: None}))
+    user = add_user(planner, ip)
+    planner.handle(Change(services={user: None}))
     assert request_pair(planner, namespace="other") is Reason.ADDRESS_KEPT
     assert request_pair(planner) is Reason.ASSIGNED
 
@@ -46,7 +46,7 @@ def test_pair_with_a_retained_ip_is_only_for_its_namespace(ip):
 @either_ip
 def test_pair_with_an_ip_in_use_is_refused(ip):
     planner = a_planner()
-    add_holder(planner, ip)
+    add_user(planner, ip)
     assert request_pair(planner) is Reason.ADDRESS_IN_USE
 
 

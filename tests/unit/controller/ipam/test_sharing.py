@@ -36,7 +36,7 @@ def test_two_services_share_if_keys_and_backends_are_equal_and_ports_differ(mine
     assert (said in str(found)) if said else found is None
 
 
-def test_conflict_lists_the_other_holders_in_order() -> None:
+def test_conflict_lists_the_other_users_in_order() -> None:
     found = conflict(B, a_use("l"), ADDRESS, [(C, a_use("k", ports="TCP/1")), (B, a_use("k")), (A, a_use("k", ports="TCP/2"))])
     assert str(found).startswith('can\'t change sharing key for "ns/b", address also in use by ns/a, other/c (')
 
@@ -78,7 +78,7 @@ def test_a_shared_address_counts_once_until_its_last_user_leaves() -> None:
     assert ledger.usage(DEFAULT, 4) == Usage(4, 0)
 
 
-def test_only_a_sole_holder_can_change_its_sharing() -> None:
+def test_only_a_sole_user_can_change_its_sharing() -> None:
     ledger = a_ledger()
     claim(ledger, "ns/a", "10.0.0.8", a_use("k"))
     claim(ledger, "ns/a", "10.0.0.8", a_use("l", "a=b"))
@@ -117,25 +117,25 @@ SHARINGS = st.builds(
 
 
 @given(st.lists(st.tuples(st.integers(0, 12), st.none() | SHARINGS, st.integers(0, 12)), min_size=20, max_size=60))
-def test_the_index_of_a_shared_ip_finds_the_same_conflicts_as_asking_every_holder(steps) -> None:
+def test_the_index_of_a_shared_ip_finds_the_same_conflicts_as_asking_every_user(steps) -> None:
     ledger = a_ledger()
-    holders: dict[ServiceKey, Sharing] = {}
+    users: dict[ServiceKey, Sharing] = {}
     for number, sharing, ignored_number in steps:
         key, ignored = ServiceKey(f"ns/{number}"), ServiceKey(f"ns/{ignored_number}")
         if sharing is None:
             ledger.release(key)
-            holders.pop(key, None)
+            users.pop(key, None)
             continue
-        others = [holder for holder in holders.items() if holder[0] != ignored]
+        others = [user for user in users.items() if user[0] != ignored]
         assert ledger.conflict(key, (ADDRESS,), sharing, ignoring=ignored) == conflict(key, sharing, ADDRESS, others)
-        if conflict(key, sharing, ADDRESS, holders.items()) is None:
+        if conflict(key, sharing, ADDRESS, users.items()) is None:
             claim(ledger, key, str(ADDRESS), sharing)
-            holders[key] = sharing
+            users[key] = sharing
 
 
-def test_a_conflict_names_twenty_holders() -> None:
-    holders = [(ServiceKey(f"ns/{number:02}"), a_use("k", ports=f"TCP/{number}")) for number in range(1, 26)]
-    assert "ns/19, ns/20 and 5 more (" in str(conflict(A, a_use("l"), ADDRESS, holders))
+def test_a_conflict_names_twenty_users() -> None:
+    users = [(ServiceKey(f"ns/{number:02}"), a_use("k", ports=f"TCP/{number}")) for number in range(1, 26)]
+    assert "ns/19, ns/20 and 5 more (" in str(conflict(A, a_use("l"), ADDRESS, users))
 
 
 def test_the_search_for_a_shareable_ip_keeps_no_ports_of_a_service_that_is_gone() -> None:
