@@ -1,10 +1,10 @@
-"""The replicated table of IP holders for L2Advertisements with `lb.metallb-py.io/election: sticky`.
+"""The replicated table of IP announcers for L2Advertisements with `lb.metallb-py.io/election: sticky`.
 
 Each entry has the node that last took an IP and a count of takeovers. Only the node that takes an IP writes its entry. The
 higher count wins, and the election hash breaks ties, so the table converges whatever the order of messages. membership.py
 broadcasts changes, and sends the whole table with every push/pull so that a new speaker has it before its first decision.
 
-plan.decide() lets the holder keep an IP as long as it is eligible. A preferred node (preferredNodeSelectors) takes the IP only
+plan.decide() lets the announcer keep an IP as long as it is eligible. A preferred node (preferredNodeSelectors) takes the IP only
 after SETTLED_S without interruption, so a flapping node moves nothing.
 
 Entries are never removed: an IP that is reassigned to another Service stays on its node.
@@ -22,7 +22,7 @@ from config.model import IPAddress, NodeName
 from speaker.decide.election import rank_hash
 
 SETTLED_S = 60.0
-"""How long a preferred node must be available before it takes an IP from its holder."""
+"""How long a preferred node must be available before it takes an IP from its announcer."""
 TAKEN_MAX = 2**40
 """The highest takeover count that is accepted from another speaker."""
 ENTRIES_PER_MESSAGE = 20
@@ -38,22 +38,22 @@ class _HoldersMessage(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.met
 class StickyTable:
     """The gossiped record of which node announces each IP in sticky election mode.
 
-    `holders` is replaced, never mutated. Times are seconds on a monotonic clock.
+    `announcers` is replaced, never mutated. Times are seconds on a monotonic clock.
     """
 
     def __init__(self, me: NodeName) -> None:
         self.me = me
         self._taken: dict[IPAddress, int] = {}
         self._since: dict[IPAddress, float] = {}  # Sorted by time, since all entries wait equally long.
-        self.holders: Mapping[IPAddress, NodeName] = MappingProxyType({})
+        self.announcers: Mapping[IPAddress, NodeName] = MappingProxyType({})
 
     def take(self, addresses: Iterable[IPAddress]) -> Sequence[bytes]:
         """Record that this node starts announcing these IPs; return the messages to broadcast."""
-        new_addresses = [address for address in addresses if self.holders.get(address) != self.me]
+        new_addresses = [address for address in addresses if self.announcers.get(address) != self.me]
         counts = {address: self._taken.get(address, 0) + 1 for address in new_addresses}
         self._taken |= counts
         if counts:
-            self.holders = MappingProxyType({**self.holders, **dict.fromkeys(counts, self.me)})
+            self.announcers = MappingProxyType({**self.announcers, **dict.fromkeys(counts, self.me)})
         entries = [(str(address), count) for address, count in counts.items()]
         batches = (entries[start : start + ENTRIES_PER_MESSAGE] for start in range(0, len(entries), ENTRIES_PER_MESSAGE))
         return [msgspec.json.encode(_HoldersMessage({self.me: dict(batch)})) for batch in batches]
@@ -61,7 +61,7 @@ class StickyTable:
     def table(self) -> bytes:
         """Return the announcing nodes of all sticky IPs, encoded for memberlist's state exchange; empty if there are none."""
         by_node: dict[str, dict[str, int]] = {}
-        for address, node in self.holders.items():
+        for address, node in self.announcers.items():
             counts = by_node.setdefault(node, {})
             counts[str(address)] = self._taken[address]
         return msgspec.json.encode(_HoldersMessage(by_node)) if by_node else b""
@@ -73,19 +73,19 @@ class StickyTable:
         """
         updates: dict[IPAddress, NodeName] = {}
         for address, node, taken in _entries(data):
-            holder = updates.get(address, self.holders.get(address))
-            if holder is None or self._supersedes(address, node, taken, holder):
+            announcer = updates.get(address, self.announcers.get(address))
+            if announcer is None or self._supersedes(address, node, taken, announcer):
                 updates[address] = node
                 self._taken[address] = taken
         if updates:
-            self.holders = MappingProxyType({**self.holders, **updates})
+            self.announcers = MappingProxyType({**self.announcers, **updates})
         return bool(updates)
 
-    def _supersedes(self, address: IPAddress, node: NodeName, taken: int, holder: NodeName) -> bool:
+    def _supersedes(self, address: IPAddress, node: NodeName, taken: int, announcer: NodeName) -> bool:
         """Return whether a received record of a sticky IP's node replaces ours: by takeover count, then by election hash."""
         if taken != self._taken[address]:
             return taken > self._taken[address]
-        return _rank(node, address) < _rank(holder, address)
+        return _rank(node, address) < _rank(announcer, address)
 
     def prefer(self, address: IPAddress, now: float, *, me: bool) -> None:
         """Record whether the L2Advertisements prefer this node to the one that announces a sticky IP."""

@@ -39,7 +39,7 @@ class Speaker:
         for store in (*(getattr(self.stores, name) for name in Stores.__slots__ if name != "bgp"), *self.stores.bgp.values()):
             store.replace([], id)
         self.health = {name: self.a_health() for name in self.names}
-        self.holders, self.decisions, self.decided = {}, {}, 0
+        self.announcers, self.decisions, self.decided = {}, {}, 0
         self.stores.pools.put(pool("all", "192.0.2.0/24"), id)
         self.stores.advertisements.put(advertisement("all"), id)
         for name in self.names:
@@ -59,7 +59,7 @@ class Speaker:
 
     def change(self) -> None:
         chance, name = self.chance, self.chance.choice(self.names)
-        match chance.choice(["member"] * 4 + ["health"] * 3 + ["node"] * 3 + ["delete", "service", "config", "holder"]):
+        match chance.choice(["member"] * 4 + ["health"] * 3 + ["node"] * 3 + ["delete", "service", "config", "announcer"]):
             case "member":
                 name = chance.choice([name, *sorted(set(self.names) - self.health.keys())])
                 self.health = (
@@ -78,8 +78,8 @@ class Speaker:
                 self.stores.nodes.delete(name)
             case "service":
                 self.put_service(chance.randrange(30), chance.randint(10, 40), chance.choice(["Cluster", "Local"]))
-            case "holder":
-                self.holders = {**self.holders, chance.choice(sorted(self.observer.world.sharers)): name}
+            case "announcer":
+                self.announcers = {**self.announcers, chance.choice(sorted(self.observer.world.sharers)): name}
             case _:
                 document = advertisement("all", **chance.choice(SPECS)).document
                 mode = chance.choice([None, None, "sticky", "balanced"])
@@ -90,7 +90,7 @@ class Speaker:
         changes = self.observer.observe(
             Speakers(frozenset(self.health), all_ours=True, health=self.health),
             links=(a_link(),),
-            holders=self.holders,
+            announcers=self.announcers,
         )
         world = self.observer.world
         self.backlog.add(changes, self.decisions, world.services, world.me)

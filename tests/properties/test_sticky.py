@@ -54,7 +54,9 @@ class StickyCluster:
         return [other for other, part in self.parts.items() if part and part == self.parts[node]]
 
     def winner(self, node: NodeName, address: IPAddress) -> NodeName:
-        world = replace(WORLD, me=node, cluster=seen_by(frozenset(self.peers(node))), holders=self.sticky_table[node].holders)
+        world = replace(
+            WORLD, me=node, cluster=seen_by(frozenset(self.peers(node))), announcers=self.sticky_table[node].announcers
+        )
         winner = decide(SERVICES[address], world).winner
         assert winner is not None
         return winner
@@ -122,7 +124,7 @@ def test_tables_converge_in_any_message_order(taken: list[tuple[str, set[IPAddre
         listener = StickyTable(NodeName("listener"))
         for message in (*order, *said[4:], *order):
             listener.learn(message)
-        tables.append(listener.holders)
+        tables.append(listener.announcers)
     assert all(table == tables[0] for table in tables)
 
 
@@ -130,4 +132,4 @@ def test_tables_converge_in_any_message_order(taken: list[tuple[str, set[IPAddre
 def test_arbitrary_bytes_are_ignored(said: bytes) -> None:
     sticky_table = StickyTable(NodeName("a"))
     assert not sticky_table.learn(said)
-    assert not sticky_table.holders
+    assert not sticky_table.announcers

@@ -214,7 +214,7 @@ class ElectionSimulator:
         self.observer.observe(
             Speakers(frozenset(health) or members(facts), all_ours(facts), health=health),
             links=(),
-            holders=holders(facts),
+            announcers=announcers(facts),
         )
         return self.world
 
@@ -224,7 +224,7 @@ class ElectionSimulator:
         return self.observer.world
 
 
-def holders(facts: Facts) -> Mapping[IPAddress, NodeName]:
+def announcers(facts: Facts) -> Mapping[IPAddress, NodeName]:
     """Return the node that announces each address now; sticky elections prefer it."""
     nodes: dict[IPAddress, NodeName] = {}
     for announcement in facts.layer2 or ():

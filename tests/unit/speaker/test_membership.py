@@ -422,7 +422,7 @@ async def test_healed_partition_is_reported() -> None:
     assert one.member.speakers.healed_partitions == 2, "it was cut off from this speaker, which did not notice"
 
 
-async def test_sticky_holders_are_synced_before_announcing() -> None:
+async def test_sticky_announcers_are_synced_before_announcing() -> None:
     port = free_port()
     a, b, late = (Node(name, index, port) for index, name in enumerate(("a", "b", "late"), start=1))
     many = [ip_address(0xC0000200 + last) for last in range(100)]
@@ -431,14 +431,14 @@ async def test_sticky_holders_are_synced_before_announcing() -> None:
         b.list_pods(a=a)
         await until(lambda: not a.member.speakers.join_wait and not b.member.speakers.join_wait, "a and b have joined")
         a.member.broadcast(a.sticky_table.take(many))
-        await until(lambda: b.sticky_table.holders == dict.fromkeys(many, "a"), "b has heard it")
+        await until(lambda: b.sticky_table.announcers == dict.fromkeys(many, "a"), "b has heard it")
         assert b.dirty.is_set()
         late.list_pods(b=b)
         async with running(late):
             while late.member.speakers.join_wait:
                 await late.dirty.wait()
                 late.dirty.clear()
-            assert late.sticky_table.holders == b.sticky_table.holders
+            assert late.sticky_table.announcers == b.sticky_table.announcers
 
 
 async def test_status_says_for_how_long_a_dead_node_has_been_silent_unless_its_host_answers() -> None:

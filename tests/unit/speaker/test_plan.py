@@ -448,23 +448,25 @@ def test_every_reason_has_value_and_sentence() -> None:
     assert all(reason.value == reason.name for reason in Reason)
 
 
-def test_sticky_holder_keeps_ip() -> None:
+def test_sticky_announcer_keeps_ip() -> None:
     web = a_service()
     rivals = elect(VIP, nodes("a b c"), {})
     config = a_config(an_advertisement(election=Election.STICKY))
     world = a_world("a b c", web, config=config)
-    ours = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: rivals[2]})
+    ours = replace(world, cluster=replace(world.cluster, all_ours=True), announcers={VIP: rivals[2]})
     decisions = everywhere(web, ours)
     assert {one.ranking for one in decisions} == {(rivals[2], *rivals[:2])}
     assert all(one.detail.startswith(f"{rivals[2]} keeps it and is first of ") for one in decisions)
-    assert decide(web, replace(ours, holders={VIP: NodeName("gone")})).ranking == rivals
-    assert decide(web, replace(world, holders={VIP: rivals[2]})).ranking == rivals  # MetalLB's speakers know of no holders.
+    assert decide(web, replace(ours, announcers={VIP: NodeName("gone")})).ranking == rivals
+    assert (
+        decide(web, replace(world, announcers={VIP: rivals[2]})).ranking == rivals
+    )  # MetalLB's speakers know of no announcers.
 
 
-def test_terminating_sticky_holder_loses_ip() -> None:
+def test_terminating_sticky_announcer_loses_ip() -> None:
     web = a_service(policy=LOCAL, ready_on="a b", ending_on="a")
     world = a_world("a b", web, config=a_config(an_advertisement(election=Election.STICKY)))
-    world = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: NodeName("a")})
+    world = replace(world, cluster=replace(world.cluster, all_ours=True), announcers={VIP: NodeName("a")})
     assert winner_of(web, world) == "b"
     ending = replace(web, terminating_nodes=nodes("a b"))
     assert winner_of(ending, replace(world, services={web.key: ending})) == "a"
@@ -474,9 +476,9 @@ def test_sticky_decision_names_preferred_node() -> None:
     web = a_service()
     advertisement = an_advertisement(election=Election.STICKY, prefer={5: labelled(rack="x")})
     world = a_world("a b", web, config=a_config(advertisement), node={"b": Node(NodeName("b"), {"rack": "x"})})
-    ours = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: NodeName("a")})
+    ours = replace(world, cluster=replace(world.cluster, all_ours=True), announcers={VIP: NodeName("a")})
     assert (winner_of(web, ours), decide(web, ours).preferred) == ("a", "b")
-    assert (winner_of(web, replace(ours, holders={})), decide(web, replace(ours, holders={})).preferred) == ("b", None)
+    assert (winner_of(web, replace(ours, announcers={})), decide(web, replace(ours, announcers={})).preferred) == ("b", None)
 
 
 def test_node_ip_is_announced_only_by_its_node() -> None:

@@ -511,7 +511,7 @@ def a_sticky_advertisement(**spec: Any) -> RawObject:
     return L2_ADVERTISEMENTS.from_mapping({**document, "metadata": annotated, "spec": spec})
 
 
-async def test_sticky_ip_is_published_and_yields_to_new_holder(stage: Stage) -> None:
+async def test_sticky_ip_is_published_and_yields_to_new_announcer(stage: Stage) -> None:
     address = next(ip for last in range(99) if elect(ip := ip_address(f"192.0.2.{last}"), nodes("a b"), {})[0] == "b")
     stage.sync()
     stage.put(a_sticky_advertisement(), service("web", str(address)), endpoints("a"))
@@ -519,7 +519,7 @@ async def test_sticky_ip_is_published_and_yields_to_new_holder(stage: Stage) -> 
     b = StickyTable(NodeName("b"))
     for message in stage.told:
         b.learn(message)
-    assert b.holders == {address: "a"}
+    assert b.announcers == {address: "a"}
     stage.members = nodes("a b")
     stage.dirty.set()
     await stage.settled()
@@ -540,7 +540,7 @@ async def test_preferred_node_takes_sticky_ip_after_delay(stage: Stage) -> None:
     here = {"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "a"}}}
     stage.put(node("a", labels={"kubernetes.io/hostname": "a"}), a_sticky_advertisement(preferredNodeSelectors=[here]))
     stage.put(service("web", str(VIP)), endpoints("a"))
-    await until(lambda: stage.sticky_table.holders == {VIP: "a"}, "the address was taken")
+    await until(lambda: stage.sticky_table.announcers == {VIP: "a"}, "the address was taken")
     await stage.settled()
     assert stage.reconciler.plan.decisions[WEB].announce is not None
 

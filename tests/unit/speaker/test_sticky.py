@@ -26,12 +26,12 @@ def test_latest_claim_wins_and_rank_breaks_ties() -> None:
     a.learn(of_b)
     b.learn(of_a)
     first, second = elect(VIP, nodes("a b"), {})
-    assert a.holders == b.holders == {VIP: first}
+    assert a.announcers == b.announcers == {VIP: first}
     loser, winner = (a, b) if second == A else (b, a)
     (again,) = loser.take([VIP])
     assert winner.learn(again)
     assert not winner.learn(again)
-    assert winner.holders == {VIP: second}
+    assert winner.announcers == {VIP: second}
 
 
 def test_large_table_is_split_into_packets() -> None:

@@ -25,9 +25,9 @@ def ranking(faults, *advertisements):
 
 
 @pytest.mark.parametrize("election", list(Election))
-def test_unhealthy_holder_ranks_last_with_reason(election):
+def test_unhealthy_announcer_ranks_last_with_reason(election):
     world = a_world("a b c", WEB, me=FIRST, config=a_config(an_advertisement(election=election)))
-    world = replace(world, cluster=replace(world.cluster, all_ours=True), holders={VIP: FIRST})
+    world = replace(world, cluster=replace(world.cluster, all_ours=True), announcers={VIP: FIRST})
     decision = decide(WEB, with_health(world, **{FIRST: UNPLUGGED}))
     assert (decision.ranking, decision.reason) == (DEMOTED, Reason.NODE_UNHEALTHY)
     reported = status_view.decision(decision)
