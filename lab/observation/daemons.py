@@ -72,12 +72,12 @@ def converged(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> bool:
 
 def shared_by(documents: Sequence[dict[str, Any]], ip: str, nodes: Collection[str]) -> bool:
     """Return whether the speakers of these nodes all report that exactly they hold the shares of an IP."""
-    holders = {}
+    servers = {}
     for status in documents:
         if status["component"] == "speaker":
             shares = status.get("direct_server_return", {}).get("shares", {})
-            holders[status["node"]] = set(shares.get(ip, ()))
-    return all(holders.get(node) == set(nodes) for node in nodes)
+            servers[status["node"]] = set(shares.get(ip, ()))
+    return all(servers.get(node) == set(nodes) for node in nodes)
 
 
 def _announcers(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> dict[str, list[str]] | None:

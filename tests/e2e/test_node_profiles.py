@@ -208,7 +208,7 @@ class Cluster:
             self.lab.handle.set_routers()
 
     def wait_for_routes(self, nodes, *, shares):
-        """Wait until the router has a next hop for each of these nodes, and with `shares` until they are the holders."""
+        """Wait until the router has a next hop for each of these nodes, and with `shares` until they are the servers."""
         router = fabric.running(self.lab.topology)[GATEWAY_HOST]
 
         def are_settled():

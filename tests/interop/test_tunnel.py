@@ -74,12 +74,12 @@ class End:
 
         await until(is_answered, f"{node} to answer {self.node}")
 
-    async def forward_to(self, holder):
+    async def forward_to(self, server):
         """Announce the IP here, and forward all connections to another node."""
         net = self._net
         neighbors = Neighbors(self.world)
         neighbors.follow_tunnel(TunnelState(self.end, open_to=frozenset(NODES)))
-        next_hops = neighbors.next_hops_by_device(net.vip, RingLayout((((holder,), ALL),), all_have_rules=True))
+        next_hops = neighbors.next_hops_by_device(net.vip, RingLayout((((server,), ALL),), all_have_rules=True))
         await net.load(self.node, net.tables[self.node], forward_rules.render({net.vip: Policy(next_hops, has_shares=True)}))
         net.announce(self.node)
 

@@ -68,7 +68,7 @@ def ring_map(buckets_by_ring: Mapping[Ring, BucketSet]) -> RingMap:
 
 
 @lru_cache(maxsize=64)
-def holders_of(rings: RingMap, buckets: BucketSet) -> frozenset[NodeName]:
+def servers_of(rings: RingMap, buckets: BucketSet) -> frozenset[NodeName]:
     """Return the nodes that get the new connections of these buckets."""
     return frozenset(node for node, held in rings.held.items() if held.mask & buckets.mask)
 
@@ -85,7 +85,7 @@ def changed(
 ) -> RingMap:
     """Return the map after `change` has been made for a node in the ring of each of these buckets.
 
-    That can split a group. If ("a",) has buckets 0-255, and b becomes the holder of 0-84, then ("b", "a") gets 0-84, and
+    That can split a group. If ("a",) has buckets 0-255, and b becomes the server of 0-84, then ("b", "a") gets 0-84, and
     ("a",) keeps 85-255.
     """
     regrouped: dict[Ring, BucketSet] = defaultdict(BucketSet)
@@ -97,9 +97,9 @@ def changed(
 
 
 def _shortened(ring: Ring, me: NodeName, unconfirmed: tuple[NodeName, ...]) -> Ring:
-    """Trim a ring to RING_MAX nodes, or to its holder if this node is not in it.
+    """Trim a ring to RING_MAX nodes, or to its server if this node is not in it.
 
-    An unconfirmed node is dropped first, or else the oldest. This node, the holder and the previous holder always stay.
+    An unconfirmed node is dropped first, or else the oldest. This node, the server and the previous server always stay.
     """
     if me not in ring:
         return ring[:1]
@@ -111,9 +111,9 @@ def _shortened(ring: Ring, me: NodeName, unconfirmed: tuple[NodeName, ...]) -> R
     return without_draining(dropped, ring)
 
 
-def with_holder(holder: NodeName, ring: Ring) -> Ring:
-    """Return a ring with a new holder, in which the previous one drains."""
-    return (holder, *(node for node in ring if node != holder))
+def with_server(server: NodeName, ring: Ring) -> Ring:
+    """Return a ring with a new server, in which the previous one drains."""
+    return (server, *(node for node in ring if node != server))
 
 
 def with_draining(draining: NodeName, ring: Ring) -> Ring:
@@ -123,5 +123,5 @@ def with_draining(draining: NodeName, ring: Ring) -> Ring:
 
 def without_draining(drained: NodeName, ring: Ring) -> Ring:
     """Return a ring in which a node does not drain."""
-    holder, *draining = ring
-    return (holder, *(node for node in draining if node != drained))
+    server, *draining = ring
+    return (server, *(node for node in draining if node != drained))

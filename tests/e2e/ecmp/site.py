@@ -127,7 +127,7 @@ class EcmpSite(Site):
             client.start_patiently(objects.targets(self.ips))
             client.wait_until_steady()
 
-    def wait_for_shares(self, holders: Collection[str], *, seen_by: Collection[str] = ALL, of: Collection[Setup] = ()) -> None:
+    def wait_for_shares(self, servers: Collection[str], *, seen_by: Collection[str] = ALL, of: Collection[Setup] = ()) -> None:
         """Wait until speakers divide the IPs of some Services, by default all annotated ones, among exactly these nodes."""
         ips = [ip for setup in of or self.annotated for ip in self.ips[setup]]
 
@@ -135,10 +135,10 @@ class EcmpSite(Site):
             statuses = self.statuses()
             for node, ip in itertools.product(seen_by, ips):
                 report = statuses[node]["direct_server_return"]
-                assert set(report["shares"].get(ip, ())) == set(holders), f"{node} reports {report}"
+                assert set(report["shares"].get(ip, ())) == set(servers), f"{node} reports {report}"
             return True
 
-        wait_for(agreed, f"shares on {holders}", retry=(AssertionError, KeyError))
+        wait_for(agreed, f"shares on {servers}", retry=(AssertionError, KeyError))
 
     def wait_for_explanation(self, text: str, setup: Setup | None = None) -> None:
         """Wait until `lbctl explain` says something about a Service, by default the first annotated one."""

@@ -144,8 +144,8 @@ class EverydaySite(Site):
         single_pods_nodes = self.nodes_of(MAIL)
         for setup, ip in self.addresses(routed=True):
             if setup.mode in DIRECT_MODES:
-                holders = single_pods_nodes if setup.needs_one_node else self.nodes
-                assert daemons.shared_by(statuses, ip, holders), f"{holders} do not hold the shares of {ip} of {setup.name}"
+                servers = single_pods_nodes if setup.needs_one_node else self.nodes
+                assert daemons.shared_by(statuses, ip, servers), f"{servers} do not hold the shares of {ip} of {setup.name}"
         return True
 
     def addresses(self, *, routed: bool) -> list[tuple[Setup, str]]:

@@ -1,4 +1,4 @@
-"""Chooses the *holders* of a BGP IP with direct server return: the nodes that serve its new connections. No I/O.
+"""Chooses the *servers* of a BGP IP with direct server return: the nodes that serve its new connections. No I/O.
 
 The candidates go through a series of filters, the most important first. A *requirement* leaves out every node that fails it.
 A *preference* leaves out the nodes that are worse than the best one, so some always remain. Example:
@@ -32,7 +32,7 @@ _LACKS_SHARERS: Final = "it does not serve all Services on the IP"
 ELSEWHERE: Final = "it is on another segment"
 _DOES_NOT_STEER: Final = "its speaker does not steer"
 KEEPS_PACKETS: Final = frozenset({ELSEWHERE, _DOES_NOT_STEER})
-"""The reasons for leaving a node out which mean that it does not pass packets on to the holders."""
+"""The reasons for leaving a node out which mean that it does not pass packets on to the servers."""
 
 
 class _Candidates:
@@ -59,7 +59,7 @@ class _Candidates:
         self.require(lambda node: flaws[node] == least, otherwise)
 
 
-def choose_holders(
+def choose_servers(
     nodes: list[NodeName], address: IPAddress, inputs: ShareInputs
 ) -> tuple[list[NodeName], dict[NodeName, str]]:
     """Return the nodes that should serve an IP's new connections, and why each of the others should not."""
