@@ -22,7 +22,7 @@ MAX_ADDRESSES: Final = 2048
 
 
 def write(taken: Mapping[IPAddress, bytes]) -> str:
-    """Return the annotation value for IPs and their holders' MAC addresses: `192.0.2.7=02:00:00:00:00:99,...`."""
+    """Return the annotation value for IPs and the MAC addresses that claim them: `192.0.2.7=02:00:00:00:00:99,...`."""
     return ",".join(f"{address}={mac.hex(':')}" for address, mac in islice(taken.items(), MAX_ADDRESSES))
 
 

@@ -36,11 +36,11 @@ def own_address(
         return any(assigned.ip == address for assigned in addresses.get(link.name, ()))
 
     def problem(address: IPAddress) -> str:
-        holders = [link for link in links if has_address(link, address)]
-        if address.is_loopback or _any_is_live(holders):
+        own_links = [link for link in links if has_address(link, address)]
+        if address.is_loopback or _any_is_live(own_links):
             return ""
-        if holders:
-            return f"its address {address} is on {holders[0].name}, which has no carrier"
+        if own_links:
+            return f"its address {address} is on {own_links[0].name}, which has no carrier"
         return f"its address {address} is on no interface"
 
     node = world.cluster.nodes.get(world.me)

@@ -4,8 +4,8 @@ Each entry has the node that last took an IP and a count of takeovers. Only the 
 higher count wins, and the election hash breaks ties, so the table converges whatever the order of messages. membership.py
 broadcasts changes, and sends the whole table with every push/pull so that a new speaker has it before its first decision.
 
-plan.decide() lets the announcer keep an IP as long as it is eligible. A preferred node (preferredNodeSelectors) takes the IP only
-after SETTLED_S without interruption, so a flapping node moves nothing.
+plan.decide() lets the announcer keep an IP as long as it is eligible. A preferred node (preferredNodeSelectors) takes the IP
+only after SETTLED_S without interruption, so a flapping node moves nothing.
 
 Entries are never removed: an IP that is reassigned to another Service stays on its node.
 """

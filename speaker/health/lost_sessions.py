@@ -149,12 +149,12 @@ def missing_sessions(
 def why_lost(missing: Missing, others: Collection[OtherSession], specs: Mapping[PeerName, Mapping[str, Any]]) -> str:
     """Return why a missing session stops the rollout, or an empty string. `specs` has the BGPPeers of all nodes."""
     if missing.fails_on_every_node and OtherSession(missing.peer, up=True) in others:
-        holder = "other speakers still have"
+        who_has_it = "other speakers still have"
     elif missing.predecessor_had_it and not _is_down_for_everybody(missing.peer, others, specs):
-        holder = "the previous speaker had"
+        who_has_it = "the previous speaker had"
     else:
         return ""
-    return f"{LOST_SESSION} {missing.peer}, which {holder}: {missing.cause}"
+    return f"{LOST_SESSION} {missing.peer}, which {who_has_it}: {missing.cause}"
 
 
 def _is_down_for_everybody(

@@ -30,7 +30,7 @@ _ADVERTISEMENT: Final = 136 << 8
 """The ICMPv6 type and code."""
 _SOLICITED: Final = 0x4000
 """The first 16 bits of an advertisement's flags."""
-_GROUP_HOLDERS: Final = IPv6Address("fe80::ffff:ffff:ff00:0")
+_GROUP_ANCHORS: Final = IPv6Address("fe80::ffff:ffff:ff00:0")
 
 
 def key(address: IPAddress) -> int:
@@ -38,12 +38,12 @@ def key(address: IPAddress) -> int:
     return jhash(address.packed, 1)
 
 
-def group_holder(address: IPAddress) -> IPv6Address:
+def group_anchor(address: IPAddress) -> IPv6Address:
     """Return a link-local address with the solicited-node multicast group of an IPv6 address (RFC 4291 section 2.7.1).
 
     It sorts after the interface's real link-local addresses, so that no speaker sends from it.
     """
-    return _GROUP_HOLDERS + (int(address) & 0xFFFFFF)
+    return _GROUP_ANCHORS + (int(address) & 0xFFFFFF)
 
 
 def render(ips_by_link: Mapping[Link, Collection[IPAddress]]) -> Ruleset:

@@ -57,9 +57,9 @@ class KernelAnswers:
 
         The kernel joins the group of each of its addresses, and leaves it when the address expires.
         """
-        holders = {answer_rules.group_holder(address) for address in addresses if address.version == 6}
-        for holder in sorted(holders):
-            self._kernel.add_deprecated_address(link.index, holder, answer_rules.KIND.lease_s)
+        anchors = {answer_rules.group_anchor(address) for address in addresses if address.version == 6}
+        for anchor in sorted(anchors):
+            self._kernel.add_deprecated_address(link.index, anchor, answer_rules.KIND.lease_s)
 
     async def remove(self) -> bool:
         """Remove the table, if there is one. Return whether nftables works."""

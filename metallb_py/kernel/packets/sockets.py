@@ -322,12 +322,12 @@ class MulticastGroups:
         Raises:
             OSError: a group could not be joined; all others are as wanted.
         """
-        for holder, joined in list(self._groups.items()):
+        for subscriber, joined in list(self._groups.items()):
             for group in sorted(joined - groups):
-                self._leave(holder, group)
+                self._leave(subscriber, group)
             if not joined:
-                del self._groups[holder]
-                holder.close()
+                del self._groups[subscriber]
+                subscriber.close()
         failed: OSError | None = None
         missing = groups.difference(*self._groups.values())
         for group in sorted(missing):
@@ -341,8 +341,8 @@ class MulticastGroups:
     def close(self) -> None:
         """Leave all groups."""
         while self._groups:
-            holder, _ = self._groups.popitem()
-            holder.close()
+            subscriber, _ = self._groups.popitem()
+            subscriber.close()
 
     def _request(self, group: bytes) -> bytes:
         return group + struct.pack("@I", self._index)  # struct ipv6_mreq of linux/in6.h.
@@ -360,10 +360,10 @@ class MulticastGroups:
                 raise
             self._join(group, on_new_socket=True)
 
-    def _leave(self, holder: socket.socket, group: bytes) -> None:
+    def _leave(self, subscriber: socket.socket, group: bytes) -> None:
         try:
-            holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, self._request(group))
+            subscriber.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, self._request(group))
         except OSError as error:
             if error.errno not in {errno.ENODEV, errno.EADDRNOTAVAIL}:  # The interface, or the membership, is gone already.
                 raise
-        self._groups[holder].remove(group)
+        self._groups[subscriber].remove(group)

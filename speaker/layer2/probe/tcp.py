@@ -94,8 +94,8 @@ def _with_source_ports(
 def _reserve_port(stack: contextlib.ExitStack) -> int:
     """Return a local port that is reserved until the stack closes, in both IP families if available."""
     family = socket.AF_INET6 if socket.has_dualstack_ipv6() else socket.AF_INET
-    holder = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
+    reservation = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
     if family == socket.AF_INET6:
-        holder.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    holder.bind(("", 0))
-    return int(holder.getsockname()[1])
+        reservation.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    reservation.bind(("", 0))
+    return int(reservation.getsockname()[1])

@@ -91,7 +91,7 @@ class Invariants:
             self._report(Breach.DOES_NOT_RECORD, server, packet, trip)
 
     def _check_astray(self, packet: Packet, trip: Trip, server: Node) -> None:
-        """The packet was passed on, and has not ended at its server. Once round the ring, the holder rightly keeps it."""
+        """The packet was passed on, and missed `server`. Once round the ring, its bucket's server rightly keeps it."""
         *passing, last = trip.nodes
         if server in passing:
             self._report(Breach.PASSES_OWN, server, packet, trip)
@@ -102,7 +102,7 @@ class Invariants:
         """The first packet of a connection was passed on."""
         *passing, last = trip.nodes
         if _has_speaker(last) and _began_lap(last, packet, trip):
-            # The running speakers have made it the holder. Current rules would have returned the packet to it too.
+            # The running speakers have made it the bucket's server. Current rules would have returned the packet to it too.
             passing = passing[: passing.index(last)]
         outdated = [node for node in passing if not _has_speaker(node)]
         if not outdated:

@@ -458,9 +458,8 @@ def test_sticky_announcer_keeps_ip() -> None:
     assert {one.ranking for one in decisions} == {(rivals[2], *rivals[:2])}
     assert all(one.detail.startswith(f"{rivals[2]} keeps it and is first of ") for one in decisions)
     assert decide(web, replace(ours, announcers={VIP: NodeName("gone")})).ranking == rivals
-    assert (
-        decide(web, replace(world, announcers={VIP: rivals[2]})).ranking == rivals
-    )  # MetalLB's speakers know of no announcers.
+    # MetalLB's speakers know of no sticky IPs.
+    assert decide(web, replace(world, announcers={VIP: rivals[2]})).ranking == rivals
 
 
 def test_terminating_sticky_announcer_loses_ip() -> None:

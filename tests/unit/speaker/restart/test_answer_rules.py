@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from metallb_py.kernel.packets.ndp import solicited_node
 from speaker.decide.world import Link
-from speaker.restart.answer_rules import UNCLAIMED, group_holder, key, render
+from speaker.restart.answer_rules import UNCLAIMED, group_anchor, key, render
 
 IPV4, IPV6 = ip_address("192.0.2.7"), ip_address("2001:db8::12:3456:789a")
 LINK_LOCAL = ip_address("fe80::ffff:ffff:fe00:1").packed
@@ -19,8 +19,8 @@ def test_each_interface_answers_only_for_its_own_ips_and_families():
     assert rules.elements[UNCLAIMED] == {key(IPV4), key(IPV6)}
 
 
-def test_a_group_holder_has_the_ips_group_and_sorts_after_every_eui_64_address():
-    holder = group_holder(IPV6)
-    assert holder.is_link_local
-    assert solicited_node(holder.packed) == solicited_node(IPV6.packed)
-    assert holder.packed > LINK_LOCAL
+def test_a_group_anchor_has_the_ips_group_and_sorts_after_every_eui_64_address():
+    anchor = group_anchor(IPV6)
+    assert anchor.is_link_local
+    assert solicited_node(anchor.packed) == solicited_node(IPV6.packed)
+    assert anchor.packed > LINK_LOCAL
