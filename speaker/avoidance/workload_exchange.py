@@ -7,44 +7,24 @@ With 2,000 workloads and 100 nodes, a new speaker would need over an hour at its
 The speakers that take part say so in their health reports. They form a tree in the order of their names, and each asks its
 parent. The root is the *leader*. It asks the second speaker once, and then reads the rest from the API server at a higher rate.
 Nothing depends on an answer, because every speaker also goes on reading at its own slow rate.
-
-Speakers of other releases read the two messages, so fields may only be added.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
 import msgspec
 
 from config.model import NodeName, ServiceKey
-from memberlist.effects import MemberEvent, MessageReceived
-from speaker.avoidance.workload_samples import SharedSamples
 from speaker.avoidance.workloads import Workloads
+from speaker.gossip.messages import SamplesAnswer, SamplesQuery
 from speaker.health.exchange import HealthExchange
 
 ROUND_S: Final = 1.0
 """The time between two queries of a speaker with a backlog."""
 CHILDREN: Final = 8
 """The children of each speaker in the tree. A thousand speakers are then at most four rounds behind their leader."""
-
-
-class SamplesQuery(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads-query/v1"):
-    """A query from `node` for the recipient's samples of these Services."""
-
-    node: NodeName
-    services: list[ServiceKey]
-
-
-class SamplesAnswer(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads/v1"):
-    """The answer to a SamplesQuery: the requested samples, as far as the sender has them."""
-
-    samples: SharedSamples
-
-
-_DECODER: Final = msgspec.json.Decoder(SamplesQuery | SamplesAnswer)
 
 
 class WorkloadExchange:
@@ -68,7 +48,6 @@ class WorkloadExchange:
         self._speaker_count = speaker_count
         self._has_asked = False
         health.update(shares_workloads=True)
-        self._membership.listeners.append(self._on_event)
 
     def reset(self) -> None:
         """Begin a new backlog. The root asks another speaker before it reads as the leader again."""
@@ -104,17 +83,8 @@ class WorkloadExchange:
     def _send(self, node: NodeName, message: SamplesQuery | SamplesAnswer) -> None:
         self._membership.send_to_node(node, msgspec.json.encode(message), reliably=True)
 
-    def _on_event(self, event: MemberEvent) -> None:
-        if not isinstance(event, MessageReceived):
-            return
-        try:
-            message = _DECODER.decode(event.payload)
-        except (msgspec.DecodeError, ValueError):  # It is another feature's message.
-            return
-        # Handle it outside of memberlist's callback, where an exception would stop memberlist.
-        asyncio.get_running_loop().call_soon(self._received, message)
-
-    def _received(self, message: SamplesQuery | SamplesAnswer) -> None:
+    def receive(self, message: SamplesQuery | SamplesAnswer) -> None:
+        """Adopt the samples of an answer, or answer a query."""
         if isinstance(message, SamplesAnswer):
             adopted = self._workloads.adopt(message.samples)
             for listener in self.listeners:

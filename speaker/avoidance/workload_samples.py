@@ -15,16 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from enum import Enum, auto
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from config.model import ServiceKey
 from metallb_py.kube.objects import Pod
 from speaker import lost_pods
-
-SharedSample: TypeAlias = tuple[str, bool, bool]
-"""A Sample as speakers send it to each other: its fields in order, with the Nature by name."""
-SharedSamples: TypeAlias = Mapping[ServiceKey, Mapping[str, SharedSample]]
-"""The samples of some Services, each by the name of its Pod."""
+from speaker.gossip.messages import SharedSample, SharedSamples
 
 
 class Nature(Enum):

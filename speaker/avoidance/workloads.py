@@ -22,9 +22,10 @@ from config.model import ServiceKey
 from metallb_py.kube.objects import Pod
 from speaker import lost_pods
 from speaker.avoidance.endpoint_slices import Caches, endpoints_in, pod_name
-from speaker.avoidance.workload_samples import Nature, Samples, SharedSamples
+from speaker.avoidance.workload_samples import Nature, Samples
 from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
+from speaker.gossip.messages import SharedSamples
 
 SERVICES_PER_STEP: Final = 200
 """The size of a batch of changed Services."""

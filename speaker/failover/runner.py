@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from config.model import NodeName
-from memberlist.effects import Joined, MemberEvent, MessageReceived, Refuted
+from memberlist.effects import Member
 from metallb_py.kernel.timer import wait_until
 from metallb_py.kube import node_events, rbac
 from metallb_py.kube.client import KubeClient
@@ -29,6 +29,7 @@ from speaker.failover.quorum import Effect, Mark, Quorum
 from speaker.gossip.hosts.host_watch import SendToMembers
 from speaker.gossip.hosts.runner import Hosts
 from speaker.gossip.membership import Membership
+from speaker.gossip.messages import Vote
 from speaker.inputs.observe import Observer
 from speaker.lost_pods import PodSelection
 from speaker.reporting.metrics import FailoverMetrics
@@ -76,19 +77,26 @@ class FastFailover:
         self._joined = asyncio.Event()
         self._permitted: bool | None = None
         self._unanswered: set[str] | None = None
-        membership.listeners.append(self._on_event)
-        hosts.listeners.append(self._wake.set)
 
-    def _on_event(self, event: MemberEvent) -> None:
-        if isinstance(event, MessageReceived):
-            replies = self._quorum.receive(event.payload, self._now())
-            if replies is not None:
-                self._pending += replies
-                self._wake.set()
-        elif isinstance(event, Joined | Refuted):
-            self._quorum.forget(NodeName(event.member.name))
-            if isinstance(event, Joined):
-                self._joined.set()
+    def wake(self) -> None:
+        """Vote again after a finding about a host."""
+        self._wake.set()
+
+    def receive(self, vote: Vote) -> None:
+        """Count another speaker's vote."""
+        replies = self._quorum.receive(vote, self._now())
+        if replies is not None:
+            self._pending += replies
+            self._wake.set()
+
+    def forget_votes(self, member: Member) -> None:
+        """Discard the votes on a member that is back."""
+        self._quorum.forget(NodeName(member.name))
+
+    def member_joined(self, member: Member) -> None:
+        """Discard the votes on a new member, and check again that live hosts answer probes."""
+        self.forget_votes(member)
+        self._joined.set()
 
     async def run(self) -> None:
         """Send votes on dead nodes, and set their Pods not ready when a majority agrees, until cancelled."""

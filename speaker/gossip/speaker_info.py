@@ -18,36 +18,13 @@ from config.model import NodeName
 from speaker.decide import interfaces
 from speaker.decide.peer_table import PeerTable
 from speaker.decide.world import Link
+from speaker.gossip.messages import SpeakerInfo
 
 MACS_MAX = 64
 LOST_MAX = 32
-LENGTH_MAX = 4096
 BROADCAST_MAX = 1300
 """The size limit of a message in bytes: a larger one would not fit into a datagram and never be broadcast."""
 MACS_MIN = 8
-
-
-class _InfoMessage(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/v1"):
-    """The wire format of SpeakerInfo. MAC addresses are 12 hexadecimal digits."""
-
-    node: str
-    macs: tuple[str, ...]
-    announcing: bool = False
-    lost: tuple[str, ...] = ()
-    number: int = 0
-
-
-class SpeakerInfo(msgspec.Struct, frozen=True):
-    """A speaker's MAC addresses (6 bytes each), whether it announces the IPs that it wins, and the members it has lost.
-
-    Gossip is unordered; of two messages the one with the higher `number` is newer.
-    """
-
-    node: NodeName
-    macs: frozenset[bytes]
-    announcing: bool
-    lost: frozenset[NodeName] = frozenset()
-    number: int = 0
 
 
 def macs_of(links: Iterable[Link]) -> tuple[bytes, ...]:
@@ -65,27 +42,13 @@ def encode(node: NodeName, macs: Iterable[bytes], *, announcing: bool, lost: Ite
     hex_macs = tuple(mac.hex() for mac in macs)[:MACS_MAX]
     lost_names = tuple(lost)[-LOST_MAX:]
     while True:
-        encoded = msgspec.json.encode(_InfoMessage(node, hex_macs, announcing, lost_names, number))
+        encoded = msgspec.json.encode(SpeakerInfo(node, hex_macs, announcing, lost_names, number))
         if len(encoded) <= BROADCAST_MAX or not lost_names:
             return encoded
         if len(hex_macs) > MACS_MIN:
             hex_macs = hex_macs[:-MACS_MIN]
         else:
             lost_names = lost_names[1:]
-
-
-def decode(data: bytes) -> SpeakerInfo | None:
-    """Return the SpeakerInfo in a message; None for any other message."""
-    if len(data) > LENGTH_MAX:
-        return None
-    try:
-        info = msgspec.json.decode(data, type=_InfoMessage)
-        macs = frozenset(bytes.fromhex(text) for text in info.macs[:MACS_MAX])
-    except (msgspec.DecodeError, ValueError):
-        return None
-    lost = frozenset(NodeName(name) for name in info.lost)
-    valid_macs = frozenset(mac for mac in macs if len(mac) == 6)
-    return SpeakerInfo(NodeName(info.node), valid_macs, info.announcing, lost, info.number)
 
 
 class SpeakerInfos:
@@ -100,8 +63,6 @@ class SpeakerInfos:
         """
         self.healed_partitions = 0
         """How often a member turned out to have been alive behind a partition."""
-        self.on_declared_dead: list[Callable[[], None]] = []
-        """Called when a member turns out to have declared this speaker dead."""
         self.announcing = False
         """Whether any other speaker has said that it announces."""
         self.macs: Mapping[NodeName, Collection[bytes]] = MappingProxyType({})
@@ -126,15 +87,18 @@ class SpeakerInfos:
         for node in forgotten:
             del self._infos[node]
         if forgotten:
-            self.macs = MappingProxyType({node: info.macs for node, info in self._infos.items()})
+            self.macs = MappingProxyType({node: self.macs[node] for node in self._infos})
 
-    def learn(self, data: bytes) -> bool:
-        """Store a member's SpeakerInfo message.
+    def learn(self, info: SpeakerInfo, on_declared_dead: Callable[[], None] = lambda: None) -> bool:
+        """Store a member's SpeakerInfo, and call `on_declared_dead` if it shows that the member has declared this one dead.
 
         Return whether to resend ours, because that member announces and may lack it.
         """
-        info = decode(data)
-        if info is None or info.node not in self._peers.names:
+        if info.node not in self._peers.names:
+            return False
+        try:
+            macs = [bytes.fromhex(text) for text in info.macs[:MACS_MAX]]
+        except ValueError:
             return False
         before = self._infos.get(info.node)
         returns = info.node in self._peers.out_of_touch()
@@ -145,13 +109,13 @@ class SpeakerInfos:
         self._infos[info.node] = info
         self.announcing |= info.announcing
         if before is None or info.macs != before.macs:
-            self.macs = MappingProxyType({**self.macs, info.node: info.macs})
+            valid_macs = frozenset(mac for mac in macs if len(mac) == 6)
+            self.macs = MappingProxyType({**self.macs, info.node: valid_macs})
         self._peers.back_in_touch(info.node)
         had_lost_us = before is not None and self._peers.me in before.lost
         lost_us = self._peers.me in info.lost and not had_lost_us
         if lost_us and before is not None:  # A member's first message may be about this speaker's predecessor.
-            for listener in self.on_declared_dead:
-                listener()
+            on_declared_dead()
         newcomer = before is None and info.node not in self.present_at_start
         if info.announcing and (returns or lost_us or newcomer):
             self.healed_partitions += 1

@@ -20,6 +20,7 @@ import msgspec
 
 from config.model import IPAddress, NodeName
 from speaker.decide.election import rank_hash
+from speaker.gossip.messages import StickyMessage
 
 SETTLED_S = 60.0
 """How long a preferred node must be available before it takes an IP from its announcer."""
@@ -27,12 +28,6 @@ TAKEN_MAX = 2**40
 """The highest takeover count that is accepted from another speaker."""
 ENTRIES_PER_MESSAGE = 20
 """How many entries with IPv6 addresses and long node names fit into one memberlist packet."""
-
-
-class _HoldersMessage(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/holders/v1"):
-    """The wire format: for each node, its IPs with their takeover counts."""
-
-    holders: dict[str, dict[str, int]]
 
 
 class StickyTable:
@@ -56,7 +51,7 @@ class StickyTable:
             self.announcers = MappingProxyType({**self.announcers, **dict.fromkeys(counts, self.me)})
         entries = [(str(address), count) for address, count in counts.items()]
         batches = (entries[start : start + ENTRIES_PER_MESSAGE] for start in range(0, len(entries), ENTRIES_PER_MESSAGE))
-        return [msgspec.json.encode(_HoldersMessage({self.me: dict(batch)})) for batch in batches]
+        return [msgspec.json.encode(StickyMessage({self.me: dict(batch)})) for batch in batches]
 
     def table(self) -> bytes:
         """Return the announcing nodes of all sticky IPs, encoded for memberlist's state exchange; empty if there are none."""
@@ -64,15 +59,12 @@ class StickyTable:
         for address, node in self.announcers.items():
             counts = by_node.setdefault(node, {})
             counts[str(address)] = self._taken[address]
-        return msgspec.json.encode(_HoldersMessage(by_node)) if by_node else b""
+        return msgspec.json.encode(StickyMessage(by_node)) if by_node else b""
 
-    def learn(self, data: bytes) -> bool:
-        """Merge another speaker's record of which nodes announce sticky IPs; return whether anything changed.
-
-        Other messages are ignored.
-        """
+    def learn(self, message: StickyMessage) -> bool:
+        """Merge another speaker's record of which nodes announce sticky IPs; return whether anything changed."""
         updates: dict[IPAddress, NodeName] = {}
-        for address, node, taken in _entries(data):
+        for address, node, taken in _entries(message):
             announcer = updates.get(address, self.announcers.get(address))
             if announcer is None or self._supersedes(address, node, taken, announcer):
                 updates[address] = node
@@ -115,14 +107,13 @@ def _rank(node: NodeName, address: IPAddress) -> tuple[bytes, NodeName]:
     return rank_hash(node, address), node
 
 
-def _entries(data: bytes) -> Iterable[tuple[IPAddress, NodeName, int]]:
+def _entries(message: StickyMessage) -> Iterable[tuple[IPAddress, NodeName, int]]:
     try:
-        table = msgspec.json.decode(data, type=_HoldersMessage)
         return [
             (ip_address(text), NodeName(node), taken)
-            for node, entries in table.holders.items()
+            for node, entries in message.holders.items()
             for text, taken in entries.items()
             if 1 <= taken <= TAKEN_MAX
         ]
-    except (msgspec.DecodeError, ValueError):
+    except ValueError:
         return ()

@@ -9,8 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from config.model import NodeName
-from memberlist import effects
-from memberlist.effects import MemberEvent
+from memberlist.effects import Member
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.health import LAST_PLACE, UNKNOWN_END, PreemptDelay, PreemptState, has_stayed
@@ -54,36 +53,32 @@ class PreemptRunner:
         self._expects_others_until = self._now() + JOIN_WAIT_MAX_S
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
         self._timer = Timer(self.update)
-        exchange.on_message.append(self._on_message)
-        self._membership.listeners.append(self._on_event)
-        self._membership.listeners.append(self._follow_replacements)
-        self._membership.on_declared_dead.append(self._on_declared_dead)
         link.listeners.append(self.update)
         self._publish()
 
-    def _on_event(self, event: MemberEvent) -> None:
-        match event:
-            case effects.Suspected() | effects.Refuted() | effects.Left(cause=effects.Cause.FAILED):
-                self._dropouts.on_member_missed(NodeName(event.member.name), self._now())
-            case effects.Joined(member=member) if member.name in self._membership.peers.out_of_touch():
-                self._dropouts.on_member_missed(NodeName(member.name), self._now())
+    def member_missed(self, member: Member) -> None:
+        """Record that a member was out of touch, which may have been this node's fault."""
+        self._dropouts.on_member_missed(NodeName(member.name), self._now())
 
-    def _follow_replacements(self, event: MemberEvent) -> None:
-        match event:
-            case effects.Left(member=member, cause=cause) if cause is not effects.Cause.FAILED:
-                self._predecessors.on_left(NodeName(member.name), report.decode(member.meta), self._now())
-            case effects.Joined(member=member):
-                node = NodeName(member.name)
-                message = self._predecessors.on_joined(node, self._exchange.reports.get(node), self._now())
-                if message is not None:
-                    self._exchange.send(node, message)
+    def keep_for_successor(self, member: Member) -> None:
+        """Remember the preempt delay of a member that has left, for the next speaker on its node."""
+        self._predecessors.on_left(NodeName(member.name), report.decode(member.meta), self._now())
 
-    def _on_message(self, _sender: NodeName, message: messages.Message) -> None:
-        if isinstance(message, messages.PredecessorLeft) and ran_since_boot(message, self._uptime_s()):
+    def member_joined(self, member: Member) -> None:
+        """Tell a new member when its predecessor left."""
+        node = NodeName(member.name)
+        message = self._predecessors.on_joined(node, self._exchange.reports.get(node), self._now())
+        if message is not None:
+            self._exchange.send(node, message)
+
+    def inherit(self, message: messages.PredecessorLeft) -> None:
+        """Resume the delay of this node's previous speaker, unless the node has booted since."""
+        if ran_since_boot(message, self._uptime_s()):
             self._resume(message.preempt_delay, self._now())
             self.update()
 
-    def _on_declared_dead(self) -> None:
+    def declared_dead(self) -> None:
+        """Count a dropout if this node's own outage made a member declare it dead."""
         now = self._now()
         if self._dropouts.is_dropout(now):
             self._delay.on_dropout(now)

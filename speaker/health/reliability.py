@@ -9,7 +9,6 @@ from typing import Final
 
 from config.model import InterfaceAddress, InterfaceName, NodeName
 from memberlist import effects
-from memberlist.effects import MemberEvent
 from metallb_py.kernel.timer import Timer
 from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
 from speaker.decide.promises import ANSWER_S
@@ -20,7 +19,7 @@ from speaker.health.exchange import HealthExchange
 from speaker.health.flapping import Flaps
 from speaker.health.impairments import Impairment, ImpairmentKind
 from speaker.health.local import is_live
-from speaker.health.messages import LinkQuery, LinkReport, Message
+from speaker.health.messages import LinkQuery, LinkReport
 from speaker.health.own_link import OwnLink
 from speaker.health.ping_loss import PingLoss
 from speaker.health.tally import Loss
@@ -68,8 +67,6 @@ class Reliability:
         self._stalls_until = -math.inf
 
         self._timer = Timer(self._update)
-        exchange.on_message.append(self._received)
-        self._membership.listeners.append(self._on_event)
 
     @property
     def ranks_last(self) -> bool:
@@ -98,48 +95,51 @@ class Reliability:
         self._own_link.set_carrier(self._loop.time(), has_carrier=has_carrier, patience_s=self._membership.patience_s)
         self._update()
 
-    def _on_event(self, event: MemberEvent) -> None:
-        now = self._loop.time()
-        match event:
-            case effects.Suspected() | effects.Left(cause=effects.Cause.FAILED):
-                self._missed_member(now)
-            case effects.Refuted():
-                self._regained_member(now)
-            case effects.Joined(member=member) if member.name in self._membership.peers.out_of_touch():
-                self._regained_member(now)
-            case effects.PingLost():
-                self._ping_loss.lost(event, now)
-                self._own_link.loses_pings(until=self._ping_loss.ends_at)
-            case effects.Starved():
-                self._stalls_until = now + STARVATION_LASTS_S
-                if event.longest_s >= REPORTED_STALL_S:
-                    self._starvation = impairments.of_starvation(event)
-                    self._starved_until = self._stalls_until
-            case _:
-                return
-        self._timer.set(now)  # Not from within memberlist, which an exception would stop.
+    # memberlist's events. Each leaves _update() to the timer, since an exception would stop memberlist.
 
-    def _missed_member(self, now: float) -> None:
+    def member_missed(self) -> None:
+        """Start watching this node's link, because a member is suspected or dead."""
+        now = self._loop.time()
         self._own_link.start_watching(now)
         is_alone = not self._membership.peers.members or self._membership.is_cut_off(now)
         if is_alone and self._alone_since is None:
             self._alone_since = min(now, self._membership.heard_at())
+        self._timer.set(now)
 
-    def _regained_member(self, now: float) -> None:
+    def member_regained(self) -> None:
+        """Start watching this node's link, because a suspected or dead member is back."""
+        now = self._loop.time()
         self._own_link.start_watching(now)
         if self._alone_since is not None and now - self._alone_since > ANSWER_S:
             self._lost_contacts.outage_ended(self._alone_since, now)
         self._alone_since = None
+        self._timer.set(now)
 
-    def _received(self, sender: NodeName, message: Message) -> None:
+    def ping_lost(self, event: effects.PingLost) -> None:
+        """Count a ping that a live member did not answer."""
         now = self._loop.time()
-        match message:
-            case LinkQuery():
-                self._exchange.send(sender, self._own_link.answer(message, now))
-            case LinkReport():
-                self._own_link.reported(sender, message, now)
-            case _:
-                return
+        self._ping_loss.lost(event, now)
+        self._own_link.loses_pings(until=self._ping_loss.ends_at)
+        self._timer.set(now)
+
+    def starved(self, event: effects.Starved) -> None:
+        """Record that this process keeps stalling."""
+        now = self._loop.time()
+        self._stalls_until = now + STARVATION_LASTS_S
+        if event.longest_s >= REPORTED_STALL_S:
+            self._starvation = impairments.of_starvation(event)
+            self._starved_until = self._stalls_until
+        self._timer.set(now)
+
+    # The comparison with other nodes
+
+    def receive(self, sender: NodeName, message: LinkQuery | LinkReport) -> None:
+        """Answer another speaker's query for this node's packet loss, or store its answer."""
+        now = self._loop.time()
+        if isinstance(message, LinkQuery):
+            self._exchange.send(sender, self._own_link.answer(message, now))
+        else:
+            self._own_link.reported(sender, message, now)
         self._update()
 
     def _nodes_to_compare_with(self) -> list[NodeName]:

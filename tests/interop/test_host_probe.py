@@ -17,7 +17,7 @@ from lab.network.topology import Topology
 from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_probe import HostProber
 from speaker.gossip.hosts.host_sockets import PingSockets
-from speaker.gossip.hosts.host_watch import HostState
+from speaker.gossip.messages import HostState
 from tests.support.networks.hosts import nft
 from tests.support.patience import PATIENCE_S
 

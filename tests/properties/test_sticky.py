@@ -15,6 +15,7 @@ from config.model import Election, IPAddress, NodeName
 from speaker.decide.plan import decide
 from speaker.decide.world import Cluster
 from speaker.gossip.sticky import StickyTable
+from speaker.gossip_decoder import decode
 from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement
 
 UNTIMED = settings(deadline=None, max_examples=40)  # No deadline: the host may be busy.
@@ -67,13 +68,14 @@ class StickyCluster:
             news = False
             for node in filter(self.parts.get, self.sticky_table):
                 for other in self.peers(node):
-                    news |= self.sticky_table[node].learn(self.sticky_table[other].table())
+                    if table := self.sticky_table[other].table():
+                        news |= self.sticky_table[node].learn(decode(table))
             for node in filter(self.parts.get, self.sticky_table):
                 won = [address for address in ADDRESSES if self.winner(node, address) == node]
                 for message in self.sticky_table[node].take(won):
                     news = True
                     for other in self.peers(node):
-                        self.sticky_table[other].learn(message)
+                        self.sticky_table[other].learn(decode(message))
             if not news:
                 return
         raise AssertionError("the speakers do not come to rest")
@@ -123,13 +125,6 @@ def test_tables_converge_in_any_message_order(taken: list[tuple[str, set[IPAddre
     for order in permutations(said[:4]):
         listener = StickyTable(NodeName("listener"))
         for message in (*order, *said[4:], *order):
-            listener.learn(message)
+            listener.learn(decode(message))
         tables.append(listener.announcers)
     assert all(table == tables[0] for table in tables)
-
-
-@given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_ignored(said: bytes) -> None:
-    sticky_table = StickyTable(NodeName("a"))
-    assert not sticky_table.learn(said)
-    assert not sticky_table.announcers

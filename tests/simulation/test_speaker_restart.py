@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from speaker.decide.promises import PATIENCE_S, REPLACEMENT_S
-from speaker.health import messages
 from tests.support.simulated_cluster import plan, story
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.pods import SYSTEM
@@ -140,10 +139,16 @@ def test_a_speaker_of_0_14_that_asks_for_a_stand_in_is_refused_at_once():
 
     async def script(controls):
         await controls.wait_for_pods()
-        asking = controls.speakers()[controls.node("n1")].membership
+        asking = controls.speakers()[controls.node("n1")].membership.memberlist
+        record = asking.record
         replies = []
-        asking.exchange.on_message.append(lambda sender, message: replies.append(messages.encode(sender, message)))
-        asking.memberlist.send_to_node("n2", msgspec.json.encode(("n1", request)))
+
+        def overhear(event):
+            replies.append(getattr(event, "payload", None))
+            record(event)
+
+        asking.record = overhear
+        asking.send_to_node("n2", msgspec.json.encode(("n1", request)))
         await asyncio.sleep(0.1)
         assert b'["n2",{"type":"hold-rejected/v1"}]' in replies
 

@@ -23,7 +23,8 @@ from lab.cluster import downloads
 from lab.scenarios.many_services import for_each
 from metallb_py.kube.client import PatchKind
 from speaker.decide.election import elect
-from speaker.gossip.hosts.host_watch import WITNESSES, HostState
+from speaker.gossip.hosts.host_watch import WITNESSES
+from speaker.gossip.messages import HostState
 
 DOWNLOAD: Final = downloads.for_api_server
 prepare: Final = large_site.enter_own_namespaces

@@ -44,7 +44,7 @@ class DeadApiServers:
         self._hosts_are_watched = hosts_are_watched
         self._wake = asyncio.Event()
 
-    def wake(self, *_: object) -> None:
+    def wake(self) -> None:
         """Make run() check for newly dead nodes."""
         self._wake.set()
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from config.model import IPAddress
 from speaker.gossip.hosts.host_sockets import OpenPings
-from speaker.gossip.hosts.host_watch import HostState
+from speaker.gossip.messages import HostState
 
 KUBELET_PORT: Final = 10250
 ROUNDS: Final = 4

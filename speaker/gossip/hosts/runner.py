@@ -20,8 +20,9 @@ from metallb_py.telemetry.log import get_logger
 from speaker.decide.peer_table import Host
 from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_sockets import OpenPings
-from speaker.gossip.hosts.host_watch import CHECKERS, HostState, HostWatch, ProbeHost, SendToMembers, ShutdownNotice
+from speaker.gossip.hosts.host_watch import CHECKERS, HostWatch, ProbeHost, SendToMembers
 from speaker.gossip.membership import Membership
+from speaker.gossip.messages import Findings, HostState, ShutdownNotice
 
 SENDS_AT_ONCE: Final = 32
 NOTICE_COPIES: Final = 3
@@ -44,8 +45,6 @@ class Hosts:
     ) -> None:
         self.watch = HostWatch(membership.peers)
         self._peers = membership.peers
-        self.listeners: list[Callable[[], None]] = [membership.follow_hosts]
-        """Called after a member is suspected, lost or back, and after each finding about a host."""
         self._membership = membership
         self._node_addresses = node_addresses
         self._log = get_logger("speaker")
@@ -55,8 +54,6 @@ class Hosts:
         self._measuring: set[str] = set()
         """The members whose late reply is being awaited."""
         self.enabled = enabled
-        if enabled:
-            membership.listeners.append(self._on_event)
 
     def keep(self, needed: Container[str | None]) -> None:
         """Set the hosts that must go on being probed. Otherwise probing ends a minute after a host was lost or last needed."""
@@ -84,8 +81,8 @@ class Hosts:
         notice = msgspec.json.encode(ShutdownNotice(self._peers.me))
         await self._send(SendToMembers(members * NOTICE_COPIES, notice))
 
-    async def run(self) -> None:
-        """Run the host probes and send their results to the other speakers, until cancelled."""
+    async def run(self, on_change: Callable[[], None]) -> None:
+        """Run the host probes and send their results to the other speakers, until cancelled. Each round calls `on_change`."""
         async with asyncio.TaskGroup() as group:
             while True:
                 self._wake.clear()
@@ -97,11 +94,16 @@ class Hosts:
                     host = self._peers[NodeName(effect.target.name)].host
                     if host is not Host.ANSWERS:
                         group.create_task(self._await_late_reply(effect.target), name="await a late reply")
-                for listener in self.listeners:
-                    listener()
+                on_change()
                 await wait_until(self._wake, self.watch.wake_at())
 
-    def _on_event(self, event: MemberEvent) -> None:
+    def receive(self, message: Findings | ShutdownNotice) -> None:
+        """Store what another speaker says about hosts."""
+        self.watch.receive(message, self._now())
+        self._wake.set()
+
+    def follow(self, event: MemberEvent) -> None:
+        """Start or stop probing a member's host."""
         if self.watch.handle(event, self._now()):
             self._wake.set()
 

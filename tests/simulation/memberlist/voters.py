@@ -10,7 +10,9 @@ from speaker.decide.peer_table import PeerTable
 from speaker.failover.quorum import Mark, Quorum
 from speaker.gossip import member_events
 from speaker.gossip.hosts.host_probe import ROUND_S, ROUNDS
-from speaker.gossip.hosts.host_watch import FRESH_S, TURN_S, HostState, HostWatch, ProbeHost, SendToMembers
+from speaker.gossip.hosts.host_watch import FRESH_S, TURN_S, HostWatch, ProbeHost, SendToMembers
+from speaker.gossip.messages import Findings, HostState, Vote
+from speaker.gossip_decoder import decode
 from tests.support.memberlist.network import Power
 from tests.support.memberlist.ring import Node, Ring
 
@@ -50,7 +52,10 @@ class Voters(Ring):
             quorum = self._quorums[node.name]
             if isinstance(event, Joined | Refuted):
                 quorum.forget(event.member.name)
-            due = quorum.receive(event.payload, self.now) if isinstance(event, MessageReceived) else None
+            message = decode(event.payload) if isinstance(event, MessageReceived) else None
+            if isinstance(message, Findings):
+                hosts.receive(message, self.now)
+            due = quorum.receive(message, self.now) if isinstance(message, Vote) else None
             self.clock.after(0, self._execute, node, due or ())
 
     def _execute(self, node: Node, effects: Iterable[SendToMembers] = ()) -> None:

@@ -13,18 +13,11 @@ import pytest
 from memberlist.effects import Cause, Endpoint, Joined, Left, Member, Refuted, Suspected, Updated
 from memberlist.messages import State
 from speaker.decide.peer_table import Host, PeerTable
-from speaker.failover.quorum import Mark, Quorum, Vote
+from speaker.failover.quorum import Mark, Quorum
 from speaker.gossip import member_events
-from speaker.gossip.hosts.host_watch import (
-    FRESH_S,
-    LINGER_S,
-    PROBES_MAX,
-    TURN_S,
-    HostState,
-    HostWatch,
-    ProbeHost,
-    SendToMembers,
-)
+from speaker.gossip.hosts.host_watch import FRESH_S, LINGER_S, PROBES_MAX, TURN_S, HostWatch, ProbeHost, SendToMembers
+from speaker.gossip.messages import HostState, Vote
+from speaker.gossip_decoder import decode
 
 
 def member(name: str) -> Member:
@@ -59,7 +52,7 @@ def lose(one: Speaker, node: str, host: HostState = HostState.SILENT, now: float
 
 def hear(one: Speaker, *votes: Vote, now: float = 0) -> None:
     for vote in votes:
-        one.quorum.receive(msgspec.json.encode(vote), now)
+        one.quorum.receive(decode(msgspec.json.encode(vote)), now)
 
 
 def marks(one: Speaker, now: float = 0) -> list[tuple[str, int]]:
@@ -127,13 +120,11 @@ def test_quorum_needs_majority_own_vote_and_no_veto(own: str, others: str, *, co
     assert bool(marks(one)) is confirmed
 
 
-def test_repeated_expired_foreign_and_malformed_votes_do_not_count() -> None:
+def test_repeated_expired_and_foreign_votes_do_not_count() -> None:
     one, now = Speaker(size=5), FRESH_S + 0.1
     hear(one, Vote("n3", "n5", HostState.SILENT))
     lose(one, "n5", now=now)
     hear(one, *(Vote(voter, "n5", HostState.SILENT) for voter in ("n2", "n2", "n1", "n5", "n9")), now=now)
-    for payload in (b"", b"\xff", b'{"voter": "\xff"}', b'{"kind": "other", "voter": "n4", "node": "n5", "host": "silent"}'):
-        one.quorum.receive(payload, now)
     assert not marks(one, now)
     hear(one, Vote("n4", "n5", HostState.SILENT), now=now)
     assert marks(one, now)

@@ -26,6 +26,7 @@ from speaker.gossip.own_address import OwnAddress
 from speaker.gossip.speaker_info import encode
 from speaker.gossip.sticky import StickyTable
 from speaker.settings import MemberlistSettings
+from speaker.subsystems.reactions import Reactions
 from tests.support.builders_speaker import nodes
 from tests.support.ports import free_port
 from tests.support.status_documents import as_document
@@ -63,6 +64,7 @@ class Node:
             log=self.log,
             on_key_mismatch=lambda node, sentence: self.apart.append((node, sentence)),
         )
+        self.on_event = Reactions(self.member).on_event
 
     async def read_own_node(self) -> str:
         self.reads += 1
@@ -77,7 +79,7 @@ class Node:
 @contextlib.asynccontextmanager
 async def running(*members: Node) -> AsyncIterator[None]:
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(one.member.run(one.complete), name="gossip") for one in members]
+        tasks = [group.create_task(one.member.run(one.complete, one.on_event), name="gossip") for one in members]
         for one in members:
             one.complete.set()
         yield
@@ -90,7 +92,7 @@ async def running(*members: Node) -> AsyncIterator[None]:
 async def test_binds_only_after_cache_sync() -> None:
     one = Node("a", 1, free_port())
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(one.member.run(one.complete), name="gossip")
+        task = group.create_task(one.member.run(one.complete, one.on_event), name="gossip")
         await asyncio.sleep(0)
         assert one.member.speakers.join_wait == "memberlist has not started yet"
         assert as_document(one.member.report()) == {
@@ -190,7 +192,7 @@ async def test_memberlist_restart_keeps_members() -> None:
         a.complete.set()
         with pytest.raises(ExceptionGroup) as broken:  # noqa: PT012 - it breaks at some moment after they have met
             async with asyncio.TaskGroup() as group:
-                group.create_task(a.member.run(a.complete), name="gossip")
+                group.create_task(a.member.run(a.complete, a.on_event), name="gossip")
                 await until(
                     lambda: a.member.speakers.members == nodes("a b") and not a.member.speakers.join_wait, "they have met"
                 )
@@ -231,13 +233,13 @@ MEMBER = effects.Member("b", ip_address("192.0.2.2"), 7946, b"", State.ALIVE, 3)
 )
 async def test_member_events_are_logged(event: effects.MemberEvent, line: tuple[str, Mapping[str, str]]) -> None:
     one = Node("a", 1, 7946)
-    one.member._on_event(event)
+    one.on_event(event)
     assert one.log.lines == [line]
 
 
 async def test_metadata_update_is_not_logged() -> None:
     one = Node("a", 1, 7946)
-    one.member._on_event(effects.Updated(MEMBER))
+    one.on_event(effects.Updated(MEMBER))
     assert one.log.lines == []
 
 
@@ -248,7 +250,7 @@ async def test_bind_failure_is_reported_and_retried() -> None:
         one = Node("a", 1, port)
         async with asyncio.TaskGroup() as group:
             one.complete.set()
-            task = group.create_task(one.member.run(one.complete), name="gossip")
+            task = group.create_task(one.member.run(one.complete, one.on_event), name="gossip")
             await until(lambda: "gossip_cannot_bind" in one.log.events(), "a complaint")
             assert one.log.facts("gossip_cannot_bind")[0]["address"] == f"127.0.0.1:{port}"
             message = f"memberlist cannot bind 127.0.0.1:{port}: Address already in use"
@@ -324,8 +326,8 @@ async def test_foreign_member_forces_balanced_profile() -> None:
 
 async def test_isolation_is_logged_and_shown() -> None:
     one = Node("a", 1, 7946)
-    one.member._on_event(effects.Isolated(3, 5))
-    one.member._on_event(effects.IsolationEnded())
+    one.on_event(effects.Isolated(3, 5))
+    one.on_event(effects.IsolationEnded())
     assert one.log.facts("gossip_isolated") == [{"lost": 3, "of": 5}]
     assert "gossip_isolation_ended" in one.log.events()
 
@@ -373,7 +375,7 @@ async def test_isolated_speaker_retries_node_read() -> None:
     one.api_error = "connection refused"
     async with running(one):
         await until(lambda: "gossip_started" in one.log.events(), "it runs")
-        one.member._on_event(effects.Isolated(2, 3))
+        one.on_event(effects.Isolated(2, 3))
         assert one.member.speakers.isolation.startswith("2 of 3 speakers were lost at once")
         await until(lambda: one.member.speakers.isolation.endswith("(last error: connection refused)"), "the error")
         assert one.member.report().isolated is True
@@ -381,7 +383,7 @@ async def test_isolated_speaker_retries_node_read() -> None:
         one.api_error, one.dirty = "", asyncio.Event()
         await until(lambda: not one.member.speakers.isolation, "the leave to take over")
         assert one.log.events().count("takeovers_held") == one.log.events().count("takeovers_allowed") == 1
-        one.member._on_event(effects.IsolationEnded())
+        one.on_event(effects.IsolationEnded())
         assert one.member.report().isolated is False
         assert one.reads == 2
 
@@ -392,7 +394,7 @@ async def test_node_read_is_retried_after_memberlist_restart() -> None:
     one.api_answers.clear()
     async with running(one):
         await until(lambda: "gossip_started" in one.log.events(), "it runs")
-        one.member._on_event(effects.Isolated(2, 3))
+        one.on_event(effects.Isolated(2, 3))
         await until(lambda: one.reads, "it reads")
     one.api_answers.set()
     async with running(one):
@@ -405,17 +407,17 @@ async def test_healed_partition_is_reported() -> None:
 
     def send_speaker_info(*, announcing: bool, lost: Sequence[NodeName] = ()) -> None:
         card = encode(NodeName("b"), [], announcing=announcing, lost=lost)
-        one.member._on_event(effects.UserStateReceived(effects.Endpoint.of("127.0.0.2", 7946), card, True))
+        one.on_event(effects.UserStateReceived(effects.Endpoint.of("127.0.0.2", 7946), card, True))
 
-    one.member._on_event(effects.Joined(b))
+    one.on_event(effects.Joined(b))
     send_speaker_info(announcing=False)
-    one.member._on_event(effects.Left(b, effects.Cause.FAILED, "a"))
+    one.on_event(effects.Left(b, effects.Cause.FAILED, "a"))
     assert list(one.member.speakers.died) == ["b"]
-    one.member._on_event(effects.Joined(b))
+    one.on_event(effects.Joined(b))
     send_speaker_info(announcing=True)
     assert one.member.speakers.healed_partitions == 1
-    one.member._on_event(effects.Left(b, effects.Cause.FAILED, "a"))
-    one.member._on_event(effects.Joined(b))
+    one.on_event(effects.Left(b, effects.Cause.FAILED, "a"))
+    one.on_event(effects.Joined(b))
     send_speaker_info(announcing=False)
     assert one.member.speakers.healed_partitions == 1
     send_speaker_info(announcing=True, lost=[NodeName("a")])

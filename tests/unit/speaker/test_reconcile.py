@@ -19,6 +19,7 @@ from speaker.decide.election import elect
 from speaker.decide.plan import decide
 from speaker.decide.reason import Reason
 from speaker.gossip.sticky import SETTLED_S, StickyTable
+from speaker.gossip_decoder import decode
 from speaker.layer2 import arp_budget, defense
 from speaker.layer2.responder import state_machine
 from speaker.layer2.responder.state_machine import Claimed
@@ -518,14 +519,14 @@ async def test_sticky_ip_is_published_and_yields_to_new_announcer(stage: Stage) 
     await stage.settled()
     b = StickyTable(NodeName("b"))
     for message in stage.told:
-        b.learn(message)
+        b.learn(decode(message))
     assert b.announcers == {address: "a"}
     stage.members = nodes("a b")
     stage.dirty.set()
     await stage.settled()
     assert stage.reconciler.plan.decisions[WEB].winner == "a"
     for message in b.take([address]):
-        assert stage.sticky_table.learn(message)
+        assert stage.sticky_table.learn(decode(message))
     stage.dirty.set()
     await stage.settled()
     assert stage.reconciler.plan.decisions[WEB].winner == "b"
@@ -533,7 +534,7 @@ async def test_sticky_ip_is_published_and_yields_to_new_announcer(stage: Stage) 
 
 async def test_preferred_node_takes_sticky_ip_after_delay(stage: Stage) -> None:
     for message in StickyTable(NodeName("b")).take([VIP]):
-        stage.sticky_table.learn(message)
+        stage.sticky_table.learn(decode(message))
     stage.sticky_table.prefer(VIP, asyncio.get_running_loop().time() - SETTLED_S, me=True)
     stage.members = nodes("a b")
     stage.sync()

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from config.model import NodeName
 from speaker.decide.election import elect
 from speaker.gossip.sticky import ENTRIES_PER_MESSAGE, SETTLED_S, StickyTable
+from speaker.gossip_decoder import decode
 from tests.support.builders_speaker import VIP, nodes
 
 A, B = NodeName("a"), NodeName("b")
@@ -23,14 +24,14 @@ def test_retaking_held_ip_sends_nothing() -> None:
 def test_latest_claim_wins_and_rank_breaks_ties() -> None:
     a, b = StickyTable(A), StickyTable(B)
     (of_a,), (of_b,) = a.take([VIP]), b.take([VIP])
-    a.learn(of_b)
-    b.learn(of_a)
+    a.learn(decode(of_b))
+    b.learn(decode(of_a))
     first, second = elect(VIP, nodes("a b"), {})
     assert a.announcers == b.announcers == {VIP: first}
     loser, winner = (a, b) if second == A else (b, a)
     (again,) = loser.take([VIP])
-    assert winner.learn(again)
-    assert not winner.learn(again)
+    assert winner.learn(decode(again))
+    assert not winner.learn(decode(again))
     assert winner.announcers == {VIP: second}
 
 

@@ -1,19 +1,19 @@
 """How long many speakers take to learn a cluster's workloads from each other, and how many Pods they read for that."""
 
 import asyncio
-from ipaddress import ip_address
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
-from memberlist.effects import Endpoint, MessageReceived
 from metallb_py.kube.errors import Forbidden
-from speaker.avoidance.workload_exchange import SamplesAnswer, WorkloadExchange
+from speaker.avoidance.workload_exchange import WorkloadExchange
 from speaker.avoidance.workload_reader import LEADER_REQUESTS_PER_SECOND, REQUESTS_PER_SECOND, WorkloadReader
 from speaker.avoidance.workload_samples import Nature
 from speaker.avoidance.workloads import Workloads
 from speaker.decide.failover_scope import Scope
+from speaker.gossip.messages import SamplesAnswer
+from speaker.gossip_decoder import decode
 from speaker.health.report import HealthReport
 from tests.support import virtual_time
 from tests.support.builders_speaker import a_world
@@ -24,7 +24,6 @@ SPEAKERS = [f"n{number:02}" for number in range(12)]
 WORKLOADS = 60
 """At its own rate, a speaker needs ten minutes for them."""
 LATENCY_S = 0.001
-SOURCE = Endpoint(ip_address("192.0.2.1"), 7946)
 
 
 class Speakers:
@@ -47,9 +46,7 @@ class Speakers:
             self.running[name].task.cancel()
         workloads = Workloads(self.site, Scope.ALL)
         observer = SimpleNamespace(listeners=[], failures=self.site.failures, world=self.world)
-        membership = SimpleNamespace(
-            listeners=[], joined=asyncio.Event(), peers=SimpleNamespace(members=set()), send_to_node=self._send
-        )
+        membership = SimpleNamespace(joined=asyncio.Event(), peers=SimpleNamespace(members=set()), send_to_node=self._send)
         membership.joined.set()
         self.reports[name] = HealthReport()
 
@@ -60,7 +57,8 @@ class Speakers:
         exchange = WorkloadExchange(health, workloads, lambda: len(self.running)) if shares else None
         reader = WorkloadReader(self, observer, workloads, lambda _: None, exchange)
         observer.listeners[0](self.site.services.keys())
-        self.running[name] = SimpleNamespace(workloads=workloads, membership=membership, task=asyncio.create_task(reader.run()))
+        task = asyncio.create_task(reader.run())
+        self.running[name] = SimpleNamespace(workloads=workloads, membership=membership, exchange=exchange, task=task)
         if not self.is_partitioned:
             for other, speaker in self.running.items():
                 speaker.membership.peers.members = self.running.keys() - {other}
@@ -78,8 +76,7 @@ class Speakers:
         self.deliver(node, payload)
 
     def deliver(self, node, payload):
-        for listener in self.running[node].membership.listeners:
-            listener(MessageReceived(SOURCE, payload))
+        asyncio.get_running_loop().call_soon(self.running[node].exchange.receive, decode(payload))
 
     def knows_all(self, name):
         workloads = self.running[name].workloads
@@ -166,8 +163,7 @@ def test_an_answer_counts_only_for_current_pods_and_known_natures():
             "default/database-8": {"other-2": ("OF_A_LATER_RELEASE", True, True)},
             "default/deleted": {"other-2": stateless},
         }
-        for payload in (b"\xff", b'{"kind": "lb.metallb-py.io/workloads/v1"}', msgspec.json.encode(SamplesAnswer(samples))):
-            speakers.deliver("n00", payload)
+        speakers.deliver("n00", msgspec.json.encode(SamplesAnswer(samples)))
         await asyncio.sleep(0.1)
         assert speakers.running["n00"].workloads.export(samples) == {}
 

@@ -1,6 +1,7 @@
 """The report that a speaker's successor gets from the peers that saw it leave."""
 
 from speaker.decide.promises import REPLACEMENT_S
+from speaker.gossip_decoder import decode
 from speaker.health import messages
 from speaker.health.report import HealthReport, SessionRecord, encode
 from speaker.health.session_relay import SessionRelay
@@ -12,7 +13,7 @@ def test_a_successor_gets_the_last_report_once():
     relay = SessionRelay()
     relay.on_left("b", WITH_SESSION, 0)
     message = relay.on_joined("b", 5)
-    assert messages.decode(messages.encode("a", message)) == ("a", messages.PredecessorReport(WITH_SESSION))
+    assert decode(messages.encode("a", message)) == ("a", messages.PredecessorReport(WITH_SESSION))
     assert relay.on_joined("b", 6) is None
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cached_property, lru_cache
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -75,21 +75,6 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
 Message: TypeAlias = RingQuery | RingAnswer
 Outbox: TypeAlias = list[tuple[NodeName, Message]]
 """Messages, each with its recipient."""
-
-_DECODER: Final = msgspec.json.Decoder(Message)
-
-
-def decode(payload: bytes) -> Message | None:
-    """Return the message; None for one of another kind, or a malformed one."""
-    try:
-        message: Message = _DECODER.decode(payload)
-        # Reading the parsed fields validates them.
-        _ = message.buckets_by_ip
-        if isinstance(message, RingAnswer):
-            _ = message.absent_buckets
-    except (msgspec.DecodeError, ValueError):
-        return None
-    return message
 
 
 def as_text(buckets_by_ip: Mapping[IPAddress, BucketSet]) -> dict[str, str]:
