@@ -20,7 +20,7 @@ from speaker.forwarding.routing.ip_links import arrival_links
 from speaker.layer2 import arrival
 
 
-class Arrival(NamedTuple):
+class TunnelExit(NamedTuple):
     """Some external IPs, and the interface on which their packets are delivered."""
 
     addresses: AddressRange
@@ -35,7 +35,7 @@ class Layout(msgspec.Struct, frozen=True):
     mac: bytes
     peers: Mapping[bytes, IPAddress]
     """The IP of each other end, by its MAC address."""
-    arrivals: tuple[Arrival, ...]
+    arrivals: tuple[TunnelExit, ...]
     """The first that has an IP counts."""
     has_tags: bool = False
     """Whether frames may have a VLAN tag when they are forwarded, as on the ports of a VLAN-aware bridge."""
@@ -83,7 +83,7 @@ def _ranges_by_pool(world: World) -> dict[PoolName, list[AddressRange]]:
     return ranges
 
 
-def _arrivals(pool: PoolName, ranges: list[AddressRange], world: World) -> Iterator[Arrival]:
+def _arrivals(pool: PoolName, ranges: list[AddressRange], world: World) -> Iterator[TunnelExit]:
     """Yield the parts of a pool that lie in an interface's subnet, and then its whole ranges for the rest."""
     candidates = [link for links in arrival_links(pool, world, routed=True) for link in links if arrival.is_usable(link)]
     gateways = _gateways(pool, world.cluster.config)
@@ -94,9 +94,9 @@ def _arrivals(pool: PoolName, ranges: list[AddressRange], world: World) -> Itera
             for subnet in link.subnets_of(span.first.version) if link.carrier else ():
                 part = AddressRange(max(span.first, subnet[0], key=int), min(span.last, subnet[-1], key=int))
                 if part.size > 0:
-                    yield Arrival(part, link)
+                    yield TunnelExit(part, link)
         if links:
-            yield Arrival(span, links[0])
+            yield TunnelExit(span, links[0])
 
 
 def _gateways(pool: PoolName, config: Config) -> list[IPAddress]:

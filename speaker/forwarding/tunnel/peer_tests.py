@@ -30,7 +30,7 @@ BURST: Final = 64
 """How many nodes are asked at once. Their answers must fit into the socket's buffer."""
 
 
-class Verdict(Enum):
+class TunnelVerdict(Enum):
     """Whether the tunnel reaches a node."""
 
     UNTESTED = auto()
@@ -44,7 +44,7 @@ class Verdict(Enum):
 @dataclass(slots=True)
 class _Peer:
     due_at: float
-    verdict: Verdict = Verdict.UNTESTED
+    verdict: TunnelVerdict = TunnelVerdict.UNTESTED
     is_member: bool = False
     unanswered: int = 0
     """The attempts since its last answer, or since it joined or left."""
@@ -78,26 +78,28 @@ class PeerTests:
         for node in due:
             peer = self._peers[node]
             peer.unanswered += 1
-            limit = UNANSWERED_MAX * OPEN_FACTOR if peer.verdict is Verdict.OPEN else UNANSWERED_MAX
+            limit = UNANSWERED_MAX * OPEN_FACTOR if peer.verdict is TunnelVerdict.OPEN else UNANSWERED_MAX
             if peer.is_member and peer.unanswered > limit:
-                peer.verdict = Verdict.BLOCKED if has_tunnel(node) else Verdict.ABSENT
+                peer.verdict = TunnelVerdict.BLOCKED if has_tunnel(node) else TunnelVerdict.ABSENT
             peer.due_at = now + _pause_s(peer)
         return due
 
     def answered(self, node: NodeName, now: float) -> bool:
         """Record an answer, and return whether it changes the verdict."""
         before = self._peers[node]
-        self._peers[node] = _Peer(now + PERIOD_S, Verdict.OPEN, before.is_member)
-        return before.verdict is not Verdict.OPEN
+        self._peers[node] = _Peer(now + PERIOD_S, TunnelVerdict.OPEN, before.is_member)
+        return before.verdict is not TunnelVerdict.OPEN
 
-    def having(self, *verdicts: Verdict) -> frozenset[NodeName]:
+    def having(self, *verdicts: TunnelVerdict) -> frozenset[NodeName]:
         """Return the nodes with one of these verdicts."""
         return frozenset(node for node, peer in self._peers.items() if peer.verdict in verdicts)
 
     @property
     def is_settled(self) -> bool:
         """Whether no first answer is imminent."""
-        return all(peer.verdict is not Verdict.UNTESTED or peer.unanswered > FIRST_ATTEMPTS for peer in self._peers.values())
+        return all(
+            peer.verdict is not TunnelVerdict.UNTESTED or peer.unanswered > FIRST_ATTEMPTS for peer in self._peers.values()
+        )
 
     @property
     def wake_at(self) -> float:
@@ -108,6 +110,6 @@ class PeerTests:
 def _pause_s(peer: _Peer) -> float:
     if peer.unanswered <= FAST_ATTEMPTS:
         return FAST_S
-    if not peer.is_member or peer.verdict is Verdict.ABSENT:
+    if not peer.is_member or peer.verdict is TunnelVerdict.ABSENT:
         return PERIOD_S
-    return BLOCKED_S if peer.verdict is Verdict.BLOCKED else SLOW_S
+    return BLOCKED_S if peer.verdict is TunnelVerdict.BLOCKED else SLOW_S

@@ -14,7 +14,7 @@ from speaker.decide.world import World
 from speaker.forwarding.model.tunnel import PORT, TunnelEnd, TunnelState, has_tunnel, mac_of
 from speaker.forwarding.tunnel.device import OpenTunnel
 from speaker.forwarding.tunnel.layout import Layout, layout_of, unplugged_subnets
-from speaker.forwarding.tunnel.peer_tests import PERIOD_S, PeerTests, Verdict
+from speaker.forwarding.tunnel.peer_tests import PERIOD_S, PeerTests, TunnelVerdict
 from speaker.forwarding.tunnel.return_routes import ReturnRoutes
 from speaker.rule_loading.environment import Environment
 
@@ -139,15 +139,15 @@ class Tunnel:
 
     def _update_state(self) -> None:
         world = self._world
-        open_to = self._tests.having(Verdict.OPEN)
-        is_blocked = not open_to and self._tests.having(Verdict.BLOCKED)
+        open_to = self._tests.having(TunnelVerdict.OPEN)
+        is_blocked = not open_to and self._tests.having(TunnelVerdict.BLOCKED)
         steering_facts = SteeringFacts(
             has_tunnel=bool(self._end.index),
             unnumbered=() if self._layout is None else self._layout.unnumbered,
             unrouted=self._return_routes.lacking,
             unplugged=unplugged_subnets(world),
         )
-        closed_to = self._tests.having(Verdict.BLOCKED, Verdict.ABSENT)
+        closed_to = self._tests.having(TunnelVerdict.BLOCKED, TunnelVerdict.ABSENT)
         state = TunnelState(self._end, open_to, closed_to, self._error or (BLOCKED if is_blocked else ""), steering_facts)
         if state != self.state:
             self.state = state

@@ -13,7 +13,7 @@ from speaker.forwarding.model.startup import ForwardingPhase
 from speaker.forwarding.model.tunnel import TunnelState, mac_of
 from speaker.forwarding.tunnel import rules
 from speaker.forwarding.tunnel.layout import layout_of
-from speaker.forwarding.tunnel.peer_tests import BURST, PERIOD_S, PeerTests, Verdict
+from speaker.forwarding.tunnel.peer_tests import BURST, PERIOD_S, PeerTests, TunnelVerdict
 from tests.support.builders_speaker import a_config, a_link, a_pool, a_service, a_world, an_advertisement
 
 IPS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "2001:db8::3"}
@@ -88,12 +88,14 @@ def run_until(tests, start, end, *, has_tunnel=True):
     return times
 
 
-@pytest.mark.parametrize(("has_tunnel", "verdict", "per_minute"), [(True, Verdict.BLOCKED, 6), (False, Verdict.ABSENT, 1)])
+@pytest.mark.parametrize(
+    ("has_tunnel", "verdict", "per_minute"), [(True, TunnelVerdict.BLOCKED, 6), (False, TunnelVerdict.ABSENT, 1)]
+)
 def test_a_silent_member_is_given_up_after_five_seconds_and_then_asked_seldom(has_tunnel, verdict, per_minute):
     tests = PeerTests()
     tests.follow(["b"], ["b"], 0)
     run_until(tests, 0, 4.5, has_tunnel=has_tunnel)
-    assert tests.having(Verdict.UNTESTED) == {"b"}
+    assert tests.having(TunnelVerdict.UNTESTED) == {"b"}
     run_until(tests, 4.5, 5.5, has_tunnel=has_tunnel)
     assert tests.having(verdict) == {"b"}
     assert len(run_until(tests, 5.5, 65.5, has_tunnel=has_tunnel)) == per_minute
@@ -111,7 +113,7 @@ def test_a_node_that_is_off_keeps_its_verdict_and_is_asked_when_it_joins():
     run_until(tests, 0.45, 0.55)
     assert tests.is_settled
     run_until(tests, 0.55, 3600)
-    assert (tests.having(Verdict.OPEN), tests.having(Verdict.UNTESTED)) == ({"b"}, {"c"})
+    assert (tests.having(TunnelVerdict.OPEN), tests.having(TunnelVerdict.UNTESTED)) == ({"b"}, {"c"})
     tests.follow(["b", "c"], ["c"], 3600)
     assert tests.take_due(3600, bool) == ["c"]
 
@@ -121,9 +123,9 @@ def test_a_member_that_has_answered_gets_half_a_minute():
     tests.follow(["b"], ["b"], 0)
     tests.answered("b", 0)
     run_until(tests, 0, PERIOD_S + 32.5)
-    assert tests.having(Verdict.OPEN)
+    assert tests.having(TunnelVerdict.OPEN)
     run_until(tests, 0, PERIOD_S + 33.5)
-    assert tests.having(Verdict.BLOCKED)
+    assert tests.having(TunnelVerdict.BLOCKED)
 
 
 def test_many_nodes_are_asked_in_bursts_and_none_is_left_out():
