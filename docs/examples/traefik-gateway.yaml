@@ -1,4 +1,4 @@
-# Gateway API for the Traefik of traefik.yaml, and a route to the Service `shop`: see docs/how-to/traefik.md.
+# Gateway API for the Traefik of traefik-plain.yaml, and a route to the Service `shop`: see docs/how-to/traefik.md.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: traefik-gateway}

@@ -1,4 +1,4 @@
-# Traefik on every node: see docs/how-to/traefik.md.
+# Traefik in place of ingress-nginx. For a new cluster, use traefik-plain.yaml.
 # The flags with "ingressnginx" also serve the class nginx at KEPT_IP: see docs/how-to/leave-ingress-nginx.md.
 apiVersion: v1
 kind: Namespace

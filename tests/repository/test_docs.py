@@ -61,3 +61,12 @@ def test_pages_and_headings_that_programs_and_the_chart_name_exist() -> None:
         if not leads_somewhere(ROOT / path, anchor):
             broken.append(link)
     assert broken == []
+
+
+def test_the_examples_for_traefik_differ_only_in_the_flags_for_ingress_nginx() -> None:
+    def without_comments(name: str) -> list[str]:
+        lines = (ROOT / "docs/examples" / name).read_text().splitlines()
+        return [line for line in lines if not line.startswith("#")]
+
+    replacement = [line for line in without_comments("traefik.yaml") if "ingressnginx" not in line]
+    assert without_comments("traefik-plain.yaml") == replacement

@@ -28,5 +28,5 @@ def test_the_documented_host_answers_at_the_published_ip(shop: Shop) -> None:
     shop.lab.user.apply(TUTORIAL / "iptool.yaml")
     shop.follow(section(PAGE, "Install it"))
     shop.follow([*unchecked("cd"), *section(PAGE, "Publish a host")])
-    shop.lab.user.delete_documents(documents([ROOT / "docs" / "examples" / "traefik.yaml"]))
+    shop.lab.user.delete_documents(documents([ROOT / "docs" / "examples" / "traefik-plain.yaml"]))
     remove_namespace(shop)
