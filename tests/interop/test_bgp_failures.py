@@ -1,4 +1,4 @@
-"""The table of failures in docs/how-to/bgp.md: which routes FRR and BIRD drop, with and without graceful restart and BFD."""
+"""The table of failures in docs/reference/bgp.md: which routes FRR and BIRD drop, with and without graceful restart and BFD."""
 
 from __future__ import annotations
 
