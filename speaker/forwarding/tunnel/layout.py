@@ -90,13 +90,18 @@ def _arrivals(pool: PoolName, ranges: list[AddressRange], world: World) -> Itera
     best_first = {version: sorted(candidates, key=lambda link: _drawbacks(link, version, gateways)) for version in (4, 6)}
     for span in ranges:
         links = best_first[span.first.version]
-        for link in links:
-            for subnet in link.subnets_of(span.first.version) if link.carrier else ():
-                part = AddressRange(max(span.first, subnet[0], key=int), min(span.last, subnet[-1], key=int))
-                if part.size > 0:
-                    yield TunnelExit(part, link)
-        if links:
+        parts = list(_parts_in_subnets(span, links))
+        yield from parts
+        if links and not any(part.addresses == span for part in parts):
             yield TunnelExit(span, links[0])
+
+
+def _parts_in_subnets(span: AddressRange, links: list[Link]) -> Iterator[TunnelExit]:
+    for link in links:
+        for subnet in link.subnets_of(span.first.version) if link.carrier else ():
+            part = AddressRange(max(span.first, subnet[0], key=int), min(span.last, subnet[-1], key=int))
+            if part.size > 0:
+                yield TunnelExit(part, link)
 
 
 def _gateways(pool: PoolName, config: Config) -> list[IPAddress]:

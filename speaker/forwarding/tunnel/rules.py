@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
+from itertools import groupby
 from typing import Final
 
 from config.model import AddressRange
@@ -34,13 +34,14 @@ def delivery(layout: Layout, index: int) -> Ruleset:
     own = layout.mac.hex(":")
     to_device = f'fwd to "{DEVICE}"'
     rules = ["meta mark & 0 != @lease drop", f"ether daddr != {own} drop"]
-    ranges = defaultdict(list)
-    for span, link in layout.arrivals:
-        ranges[span.first.version, link.index].append(span)
-    for (version, link_index), spans in ranges.items():
-        as_if_new = "meta pkttype set host meta mark set 0"  # The mark is that of the outer packet.
-        to_link = f"ether daddr set {arrival_mac(link_index).hex(':')} {to_device}"
-        rules.append(f"{FAMILIES[version].ip} daddr {_literal(spans)} {as_if_new} {to_link}")
+    as_if_new = "meta pkttype set host meta mark set 0"  # The mark is that of the outer packet.
+    for version, family in FAMILIES.items():
+        arrivals = (arrival for arrival in layout.arrivals if arrival.addresses.first.version == version)
+        # The ranges overlap, so their order must stay.
+        for link_index, group in groupby(arrivals, key=lambda arrival: arrival.link.index):
+            spans = _literal(arrival.addresses for arrival in group)
+            to_link = f"ether daddr set {arrival_mac(link_index).hex(':')} {to_device}"
+            rules.append(f"{family.ip} daddr {spans} {as_if_new} {to_link}")
     rules += [
         f"ether type {ASK:#x} ether type set {ANSWER:#x} ether daddr set ether saddr ether saddr set {own} {to_device}",
         f"ether type != {ANSWER:#x} drop",

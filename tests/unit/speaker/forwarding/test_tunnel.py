@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 import pytest
 from msgspec.structs import replace
 
+from metallb_py.kernel.netlink.vxlan import arrival_mac
 from speaker.decide.evidence import SteeringFacts, covers
 from speaker.decide.health import NodeHealth, Steers
 from speaker.decide.world import Node
@@ -78,6 +79,14 @@ def test_the_mss_leaves_room_for_the_headers_of_each_family():
 def test_delivery_ends_with_the_lease_and_drops_what_it_does_not_know():
     (chain,) = rules.delivery(layout(), 7).chains.values()
     assert [rule.endswith(" drop") for rule in chain] == [True, True, False, False, False, True]
+
+
+def test_an_earlier_pool_does_not_take_the_ips_in_another_links_subnet():
+    pools = (a_pool("first", "10.0.0.100", "10.0.0.109"), a_pool())
+    found = layout(config=a_config(an_advertisement(pools="first default"), pools=pools))
+    (chain,) = rules.delivery(found, 7).chains.values()
+    first_match = next(rule for rule in chain if "192.0.2.0-" in rule)
+    assert arrival_mac(SECOND.index).hex(":") in first_match
 
 
 def run_until(tests, start, end, *, has_tunnel=True):
