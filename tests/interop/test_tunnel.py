@@ -55,13 +55,14 @@ class End:
         self.device = VxlanDevice(self.answers.append)
         self._net = net
 
-    async def configure(self, nodes=NODES, interfaces="eth0 br0 bond0 v20"):
+    async def configure(self, nodes=NODES, interfaces="eth0 br0 bond0 v20", other_pools=()):
         net = self._net
         with inside(self.node):
             watch = LinkWatch(asyncio.Event(), Lines())
             async with at_work(watch.run()):
                 await until(lambda: watch.synced, "the list of interfaces")
-            config = a_config(an_advertisement(interfaces=interfaces), pools=(a_pool("default", str(net.vip), str(net.vip)),))
+            pools = (*other_pools, a_pool("default", str(net.vip), str(net.vip)))
+            config = a_config(an_advertisement(interfaces=interfaces), pools=pools)
             known = {node: Node(node, internal_ip=net.address(HOSTS[node])) for node in nodes}
             self.world = a_world(" ".join(nodes), me=self.node, config=config, links=watch.links, node=known)
             layout = layout_of(self.world)
@@ -133,6 +134,15 @@ async def test_the_mss_follows_the_mtu_between_the_nodes(net, ends, mtu):
     await ends["a"].configure()
     headers = 90 if net.version == 4 else 130
     assert f"maxseg size set {mtu - headers}" in nft("a", f"list table {rules.MSS}")
+
+
+async def test_a_node_with_jumbo_frames_reaches_one_without(net, ends):
+    run("a", "ip link set eth0 mtu 9000")
+    run("sw", "ip link set to-a mtu 9000; ip link set to-b mtu 9000")
+    await configure(ends)
+    await ends["a"].reaches("b")
+    await ends["a"].forward_to("b")
+    assert await served(net, padding=9000) == "b"
 
 
 async def test_only_packets_for_our_ips_and_this_nodes_mac_address_come_out(net, ends):
@@ -212,6 +222,18 @@ async def test_packets_come_out_on_a_service_link_without_an_address(net, ends):
     count("b", "on_link", 'iifname "v20" tcp dport 80')
     await ends["a"].configure()
     await ends["b"].configure(interfaces="v20")
+    await ends["a"].forward_to("b")
+    assert await served(net) == "b"
+    assert counted("b", "on_link") > 0
+
+
+@only_ipv4
+async def test_each_pool_comes_out_on_the_link_of_its_subnet(net, ends):
+    other = a_pool("other", "192.0.2.90", "192.0.2.91")
+    run("b", "ip link add v20 up type veth peer name far; ip link set far up; ip address add 192.0.2.98/30 dev v20")
+    run("b", "ip address flush dev eth0; ip address add 192.0.2.2/27 dev eth0; ip route replace default via 192.0.2.4")
+    count("b", "on_link", 'iifname "v20" tcp dport 80')
+    await configure(ends, other_pools=(other,))
     await ends["a"].forward_to("b")
     assert await served(net) == "b"
     assert counted("b", "on_link") > 0

@@ -56,7 +56,7 @@ class VxlanDevice:
         """The inputs of the tc filters that are in effect."""
         self._index = 0
         self._mac = b""
-        self._mtu = ETHERNET_MTU
+        self._test_size = 0
         self._socket: socket.socket | None = None
 
     async def configure(self, layout: Layout) -> int:
@@ -70,10 +70,12 @@ class VxlanDevice:
             needs = f"it needs UDP port {PORT}, and the kernel modules {modules}"
             raise OSError(f"cannot set up the tunnel {DEVICE}: {error.strerror}; {needs}") from error
         path_mtus = filter(None, map(vxlan.path_mtu, layout.peers.values()))
-        self._mtu = min(path_mtus, default=ETHERNET_MTU) - vxlan.OVERHEAD[layout.version]
+        mtu = min(path_mtus, default=ETHERNET_MTU)
+        overhead = vxlan.OVERHEAD[layout.version]
+        self._test_size = min(mtu, ETHERNET_MTU) - overhead  # A peer may lack jumbo frames.
         self._mac = layout.mac
         try:
-            await self._load((rules.delivery(layout, index), rules.lower_mss(layout, self._mtu)))
+            await self._load((rules.delivery(layout, index), rules.lower_mss(layout, mtu - overhead)))
         except ProgramError as error:
             raise OSError(f"cannot load the rules of the tunnel {DEVICE}: {error}") from error
         if index != self._index:
@@ -117,7 +119,7 @@ class VxlanDevice:
 
     def ask(self, peer: bytes) -> None:
         """Send a test that is as large as a client's TCP segments."""
-        self._send(peer, rules.ASK, min(self._mtu, ETHERNET_MTU))
+        self._send(peer, rules.ASK, self._test_size)
 
     def answer(self, peer: bytes) -> None:
         """Send an answer unasked."""
