@@ -14,6 +14,7 @@ from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.features import features_of
 from lbctl.commands import explain
 from metallb_py.kernel.netlink.routing import ReturnRoute
+from speaker.decide.promises import RULES_LEASE_S
 from speaker.forwarding.tunnel.peer_tests import PERIOD_S
 from speaker.forwarding.tunnel.runner import BLOCKED
 from speaker.rule_loading.proxy_support import BYPASSED
@@ -164,6 +165,27 @@ def test_a_node_gets_its_share_back_after_a_rollout_and_a_dead_peer_is_no_closed
         assert not observer.warnings()
 
     simulate(script, 2)
+
+
+@pytest.mark.parametrize("taints", [[], [{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]])
+def test_a_node_whose_speaker_does_not_return_keeps_its_connections_and_swallows_no_udp(taints):
+    async def script(controls):
+        await Owners(controls).settle(10)
+        node = controls.node("n1")
+        tcp = Connections(controls)
+        udp = Connections(controls, protocol="udp")
+        tcp.connect()
+        udp.connect()
+        controls.cluster.api.patch("/api/v1/nodes/n1", {"spec": {"taints": taints}})
+        await asyncio.sleep(5)
+        await controls.delete_speaker(node)
+        await asyncio.sleep(RULES_LEASE_S + 5)
+        udp.connect()
+        assert udp.unanswered == 0
+        assert tcp.count_on(node) == 4
+        assert tcp.count_lost() == 0
+
+    run(layout_with_homes(2, recommended=True), script)
 
 
 def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients():

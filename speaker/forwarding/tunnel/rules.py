@@ -10,12 +10,15 @@ from config.model import AddressRange
 from metallb_py.kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
 from metallb_py.kernel.netlink.vxlan import arrival_mac
 from speaker.decide.promises import RULES_LEASE_S
+from speaker.forwarding.model.draining import DIRECT_RETURN_IDLE_S, IDLE_S
 from speaker.forwarding.model.tunnel import DEVICE
 from speaker.forwarding.rules.families import FAMILIES
 from speaker.forwarding.tunnel.layout import Layout
 
 NAME: Final = "metallb-py-tunnel"
-DELIVERY: Final = Kind("netdev", 17470, RULES_LEASE_S, 'type filter hook ingress device "lo" priority -20', NAME)
+DELIVERY_LEASE_S: Final = DIRECT_RETURN_IDLE_S + IDLE_S
+"""It outlasts every drain. Until that ends, a node without a speaker gets its connections' packets, and new UDP flows."""
+DELIVERY: Final = Kind("netdev", 17470, DELIVERY_LEASE_S, 'type filter hook ingress device "lo" priority -20', NAME)
 MSS: Final = Kind("inet", 17471, RULES_LEASE_S, "type filter hook input priority -20", NAME)
 
 ASK: Final = 0x88B5

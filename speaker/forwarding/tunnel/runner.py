@@ -79,9 +79,9 @@ class Tunnel:
         finally:
             self._check_done()  # An error here must not keep the speaker from joining.
 
-    async def stop(self, *, replaced: bool) -> None:
-        """Remove the tunnel, unless this speaker is being `replaced`."""
-        await self._device.close(remove=not replaced)
+    async def stop(self, *, remove: bool) -> None:
+        """Stop renewing the tunnel's lease, and perhaps remove it."""
+        await self._device.close(remove=remove)
 
     def _update_layout(self) -> None:
         world = self._world

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from config.model import IPAddress
-from speaker.decide.promises import RULES_LEASE_S
 from speaker.forwarding.tunnel.layout import Layout
+from speaker.forwarding.tunnel.rules import DELIVERY
 from tests.support.simulated_cluster.plan import FIRST, SECOND, Network
 from tests.support.simulated_cluster.switch import FRAME_S, Switch
 
@@ -69,7 +69,7 @@ class Device:
 
     def renew(self) -> bool:
         if self._node.tunnel is not None:
-            self._node.tunnel.expires_at = self._place.world.now + RULES_LEASE_S
+            self._node.tunnel.expires_at = self._place.world.now + DELIVERY.lease_s
         return self._node.tunnel is not None
 
     def ask(self, peer: bytes) -> None:

@@ -71,6 +71,10 @@ class Connections:
     def count_on(self, node: Node) -> int:
         return list(self.open.values()).count(node)
 
+    def count_lost(self) -> int:
+        """Return how many open connections reach no node now."""
+        return sum(self._send(packet, "ack") is None for packet in self.open)
+
     def nodes_of_resets(self) -> list[Node]:
         return [reset.node for reset in self.reset]
 
