@@ -37,3 +37,11 @@ def test_the_most_numerous_ips_are_listed_once_where_the_next_speaker_finds_them
     listing = "\n".join(rules_for(200))
     assert listing.count(str(FIRST_IP + 150)) == 1
     assert forward_rules.addresses_in(listing) >= {FIRST_IP + number for number in range(200)}
+
+
+def test_the_rules_beside_inherited_ones_replace_none_of_their_chains():
+    policy = sharing(BucketSet(0b11))
+    inherited = forward_rules.render({FIRST_IP: policy}, recorded={FIRST_IP: policy})
+    added = forward_rules.render_beside_inherited({ODD_IP: policy})
+    assert added.chains
+    assert added.chains.keys().isdisjoint(inherited.chains)
