@@ -109,7 +109,7 @@ class Upstream:
         for _ in range(RETRANSMISSIONS):
             if trip.loss is Loss.BAD_LINK:
                 trip = self._ingress.send(self._packet)
-        is_answered = trip.loss in {None, Loss.STOPPED_POD}
+        is_answered = trip.loss in {None, Loss.STOPPED_POD, Loss.WRONG_WORKLOAD}
         if not is_answered:
             return trip
         if self.tracked.container.exited:
