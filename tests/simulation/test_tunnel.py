@@ -8,6 +8,7 @@ import asyncio
 from itertools import permutations
 
 import pytest
+from msgspec.structs import replace
 
 from lbctl.analysis.doctor.checks import run_checks
 from lbctl.analysis.outages import limits
@@ -186,6 +187,18 @@ def test_a_node_whose_speaker_does_not_return_keeps_its_connections_and_swallows
         assert tcp.count_lost() == 0
 
     run(layout_with_homes(2, recommended=True), script)
+
+
+@pytest.mark.parametrize("has_services", [True, False])
+def test_speakers_that_are_all_deleted_remove_only_a_tunnel_that_no_node_forwards_to(has_services):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(10)
+        await asyncio.gather(*map(controls.delete_speaker, controls.nodes))
+        assert {node.tunnel is not None for node in controls.nodes} == {has_services}
+
+    layout = layout_with_homes(3, recommended=True, direct=True)
+    run(layout if has_services else replace(layout, ips=()), script)
 
 
 def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients():
