@@ -16,7 +16,7 @@ from tools.release.manual import metrics_page
 from tools.release.product import ROOT
 
 FOLDER = ROOT / "manifests" / "components" / "prometheus"
-PAGE = ROOT / "docs" / "how-to" / "monitor.md"
+PAGE = ROOT / "docs" / "reference" / "alerts.md"
 (GROUP,) = yaml.safe_load((FOLDER / "alerts.yaml").read_text())["spec"]["groups"]
 ALERTS = [rule["alert"] for rule in GROUP["rules"]]
 NAME = re.compile(r"metallb_\w+")
@@ -73,7 +73,7 @@ def test_every_alert_has_a_firing_and_a_quiet_test() -> None:
 
 
 def test_every_alert_has_a_runbook_section() -> None:
-    headings = re.findall(r"^### (\w+)", PAGE.read_text(), re.MULTILINE)
+    headings = re.findall(r"^## (\w+)", PAGE.read_text(), re.MULTILINE)
     assert [re.sub(r"\d+Percent", "", name) for name in headings] == list(
         dict.fromkeys(re.sub(r"\d+Percent", "", one) for one in ALERTS)
     )

@@ -1,4 +1,4 @@
-# MetalLB's alerts under the same names, and more. Runbooks: docs/how-to/monitor.md. max() merges the controller's replicas.
+# MetalLB's alerts under the same names, and more. Runbooks: docs/reference/alerts.md. max() merges the controller's replicas.
 # Pools are measured by IP family, because free IPv6 addresses would hide a full IPv4 range.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
