@@ -9,7 +9,7 @@ import msgspec
 from config.model import NodeName
 from speaker.gossip.messages import Findings, SamplesAnswer, SamplesQuery, ShutdownNotice, SpeakerInfo, StickyMessage, Vote
 from speaker.gossip.ring_messages import RingAnswer, RingQuery
-from speaker.health import messages as health
+from speaker.health.reports import messages as health
 
 INFO_LENGTH_MAX: Final = 4096
 

@@ -234,9 +234,7 @@ def basic_documents(paths: Iterable[Path] = MANIFESTS) -> Iterator[dict[str, Any
     for document in documents(paths):
         if document["kind"] == "DaemonSet":
             speaker = document["spec"]["template"]["spec"]["containers"][0]
-            speaker["args"] = [
-                flag for flag in speaker["args"] if not flag.startswith(feature_flags)
-            ]
+            speaker["args"] = [flag for flag in speaker["args"] if not flag.startswith(feature_flags)]
             speaker["securityContext"]["capabilities"]["add"].remove("NET_ADMIN")
         if "fast-failover" not in document["metadata"]["name"]:
             yield document

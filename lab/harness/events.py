@@ -35,7 +35,7 @@ from lab.network.topology import API_PORT, SECOND_PORT, SWITCH
 from lab.paths import LabError
 from lab.runtime.processes import signal_all
 from lab.waiting import TIMEOUT_S, WaitTimeoutError, wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 
 ONLY_SIMULATED: Final = {
     "add_node": "a lab's nodes and their namespaces are fixed when it starts",

@@ -17,7 +17,7 @@ from controller import observe
 from controller.decide import host_parts
 from controller.decide.world import Service
 from metallb_py.kube import objects
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 
 _NEEDS_LOCAL: Final = "it has no effect with externalTrafficPolicy: Cluster"
 

@@ -18,11 +18,11 @@ from weakref import WeakKeyDictionary
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide import sharing
-from speaker.decide.promises import READY_WAIT_S
 from speaker.decide.sharing import Group
+from speaker.decide.time_limits import READY_WAIT_S
 from speaker.decide.world import Service, TrafficPolicy, World
-from speaker.health import proxy_client
-from speaker.health.kube_proxy import Result
+from speaker.health.service_proxy import proxy_client
+from speaker.health.service_proxy.kube_proxy import Result
 
 AT_ONCE: Final = 64
 POLLS_PER_SECOND: Final = 20

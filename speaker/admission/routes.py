@@ -20,8 +20,8 @@ from speaker.bgp.advertising.routes import BgpDecision
 from speaker.decide import memo
 from speaker.decide.admission import Facts, admit_route
 from speaker.decide.health import Steers
-from speaker.decide.promises import HANDOVER_WAIT_S, READY_WAIT_S
 from speaker.decide.reason import Reason
+from speaker.decide.time_limits import HANDOVER_WAIT_S, READY_WAIT_S
 from speaker.decide.world import Service, World
 
 RULES_POLL_S: Final = 0.1

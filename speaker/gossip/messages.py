@@ -1,6 +1,6 @@
 """The messages that speakers send each other through memberlist. MetalLB ignores them.
 
-A rollout mixes two releases, so fields may only be added. ring_messages.py and health/messages.py have the rest, and
+A rollout mixes two releases, so fields may only be added. ring_messages.py and health/reports/messages.py have the rest, and
 speaker/gossip_decoder.py decodes them all.
 """
 

@@ -16,7 +16,7 @@ from typing import assert_never
 import msgspec
 
 from config.model import IPAddress, NodeName
-from speaker.decide.promises import HANDOVER_WAIT_S
+from speaker.decide.time_limits import HANDOVER_WAIT_S
 
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""

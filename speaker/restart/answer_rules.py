@@ -13,7 +13,7 @@ from typing import Final
 from config.model import IPAddress
 from metallb_py.kernel.netfilter.flows import MODULUS, jhash
 from metallb_py.kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
-from speaker.decide.promises import REPLACEMENT_S
+from speaker.decide.time_limits import REPLACEMENT_S
 from speaker.decide.world import Link
 
 KIND: Final = Kind(

@@ -11,8 +11,8 @@ from typing import Final
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound, Unauthorized
 from metallb_py.kube.resources import PODS
-from speaker.health.kube_proxy import Result
-from speaker.health.proxy_client import ProxyClient
+from speaker.health.service_proxy.kube_proxy import Result
+from speaker.health.service_proxy.proxy_client import ProxyClient
 
 POD_READ_TIMEOUT_S: Final = 0.7
 """The timeout for reading this speaker's Pod.

@@ -10,7 +10,7 @@ from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
 from metallb_py.kernel.netfilter.ruleset import Ruleset
 from metallb_py.telemetry.log import get_logger
-from speaker.decide.promises import REPLACEMENT_S
+from speaker.decide.time_limits import REPLACEMENT_S
 from speaker.decide.world import Link
 from speaker.restart import answer_rules
 

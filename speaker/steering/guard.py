@@ -18,8 +18,8 @@ from speaker.decide.world import World
 from speaker.health import local
 from speaker.inputs.observe import Observer
 from speaker.layer2.host.links import LinkWatch
-from speaker.rule_loading.job import Job
 from speaker.steering import guard_rules
+from speaker.steering.rule_loading.job import Job
 
 RENEW_S: Final = 2.0
 """How soon the table is back after a firewall has flushed the ruleset."""

@@ -19,7 +19,7 @@ from config.model import Config, InterfaceAddress, IPAddress
 from metallb_py.kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
 from metallb_py.kernel.packets import syn, trace
 from speaker.decide.interfaces import is_configured
-from speaker.decide.promises import RULES_LEASE_S
+from speaker.decide.time_limits import RULES_LEASE_S
 from speaker.decide.world import Link
 
 KIND: Final = Kind(

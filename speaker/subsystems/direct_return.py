@@ -1,4 +1,4 @@
-"""Assembles direct server return (speaker/forwarding/direct_return.py) when the first Service asks for it."""
+"""Assembles direct server return (speaker/steering/forwarding/direct_return.py) when the first Service asks for it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from config.model import IPAddress, ServiceKey
 from metallb_py.status.steering import DirectReturnStatus
 from speaker import optional
 from speaker.admission.proxy_gate import ProxyGate
-from speaker.decide.shares import Shares
+from speaker.decide.direct_return import Shares
 from speaker.subsystems.api import ApiSubsystem
 from speaker.subsystems.context import Context
 

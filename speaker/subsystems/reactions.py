@@ -18,11 +18,11 @@ from speaker.gossip.hosts.runner import Hosts
 from speaker.gossip.membership import Membership
 from speaker.gossip.messages import Findings, SamplesAnswer, SamplesQuery, ShutdownNotice, SpeakerInfo, StickyMessage, Vote
 from speaker.gossip.ring_messages import RingAnswer, RingQuery
-from speaker.health import messages as health
 from speaker.health.checks import HealthChecker
-from speaker.health.exchange import HealthExchange
-from speaker.health.preempt_runner import PreemptRunner
-from speaker.health.reliability import Reliability
+from speaker.health.link.reliability import Reliability
+from speaker.health.preempt_delay.preempt_runner import PreemptRunner
+from speaker.health.reports import messages as health
+from speaker.health.reports.exchange import HealthExchange
 from speaker.subsystems.context import Tasks
 from speaker.subsystems.route_failover import RouteFailover
 

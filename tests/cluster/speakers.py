@@ -1,7 +1,7 @@
 """Reads what the speakers of the real cluster have logged and marked."""
 
 from lab.cluster.handle import NAMESPACE, Cluster
-from speaker.failover.marker import CONDITION_REASON
+from speaker.fast_failover.marker import CONDITION_REASON
 
 MARK = {"type": "Ready", "status": "False", "reason": CONDITION_REASON}
 

@@ -15,7 +15,7 @@ from lab.harness import events
 from lab.harness.client import requests_to
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.cluster.speakers import logs
 from tests.cluster.steering import (
     HeldConnections,

@@ -31,7 +31,7 @@ from lab.harness.traffic import INTERVAL_S, Protocol, Target
 from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.cluster.gateways import change_default_routes, default_routes
 from tests.cluster.steering import wait_for_profile
 from tests.support.marks import LONG, long

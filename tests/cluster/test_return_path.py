@@ -9,7 +9,7 @@ from lab.cluster.handle import Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.cluster.service_vlan import FIREWALL, annotate, expose_in_vlan, service_vlan, vlan_owner
 from tests.cluster.services import unbroken_connections
 from tests.cluster.steering import connections, event

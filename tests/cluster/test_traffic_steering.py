@@ -18,7 +18,7 @@ from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.waiting import wait_for
-from speaker.decide.promises import FORWARD_TO_LOST_S
+from speaker.decide.time_limits import FORWARD_TO_LOST_S
 from tests.cluster.services import unbroken_connections, wait_healthy
 from tests.cluster.speakers import logs
 from tests.cluster.steering import (

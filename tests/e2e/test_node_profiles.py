@@ -26,7 +26,7 @@ from lab.observation import daemons
 from lab.routers import fabric
 from lab.routers.model import IPV4, IPV6, Kind, Neighbor, Router
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.e2e.doctor import an_object, checks, lbctl
 from tests.support.labs import running_lab
 from tests.support.marks import long

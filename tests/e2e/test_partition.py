@@ -18,7 +18,7 @@ from lab.harness.stage import NAMESPACE
 from lab.network.topology import CONTROL_PLANE
 from lab.observation import daemons
 from lab.waiting import until
-from speaker.health import flapping
+from speaker.health.link import flapping
 from tests.e2e.arp_capture import a_capture, catch_up
 from tests.e2e.owners import ALL, SERVICES, answering, owners, split, until_answered_by
 from tests.support.labs import Lab

@@ -22,8 +22,8 @@ from lab.network.setns import inside
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.scenarios.planned_moves import WatchedService
 from lab.waiting import until
-from speaker.failover.marker import CONDITION_REASON
-from speaker.health.datapath.prober import PERIOD_S
+from speaker.fast_failover.marker import CONDITION_REASON
+from speaker.health.forwarding_check.prober import PERIOD_S
 from tests.e2e.doctor import checks
 from tests.e2e.owners import until_idle_speakers_hold
 from tests.support.labs import Lab, running_lab

@@ -25,7 +25,7 @@ import pytest
 from config.rules import ELECTION
 from lab.waiting import until
 from metallb_py.kube.resources import EVENTS, L2_ADVERTISEMENTS, NODES
-from speaker.health.kube_proxy import LATE_STARTUP_S
+from speaker.health.service_proxy.kube_proxy import LATE_STARTUP_S
 from tests.e2e.processes import ip
 from tests.support.marks import LONG
 from tests.support.speaker_cluster import NAMESPACE, Cluster, a_cluster

@@ -26,7 +26,7 @@ from metallb_py.kernel.host import NftTable
 from metallb_py.kernel.netfilter import conntrack
 from metallb_py.kernel.netfilter.ruleset import Kind
 from metallb_py.kernel.netfilter.table import Table
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.steering import guard_rules
 from tests.interop.steered import FAMILY, inside, name, nft, run
 from tests.support.networks.hosts import namespaces
@@ -90,7 +90,7 @@ class KernelSite:
         self._first_hops: dict[IPAddress, Node] = {}
         self._stack = stack
         patch.setattr(asyncio, "create_subprocess_exec", self._execute)
-        patch.setattr("speaker.forwarding.rules.connection_sets.LINGER_MS", 10)  # The kernel's clock is not virtual.
+        patch.setattr("speaker.steering.forwarding.rules.connection_sets.LINGER_MS", 10)  # The kernel's clock is not virtual.
         stack.enter_context(namespaces(*map(name, (*self.nodes, "client"))))
         self._build_client()
         for node in controls.nodes:

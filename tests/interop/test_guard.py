@@ -22,9 +22,9 @@ from lab.waiting import until
 from metallb_py.kernel.netfilter.table import Table
 from metallb_py.kernel.packets import syn, trace
 from speaker.decide.world import Link
-from speaker.health.datapath.probe_sockets import ProbeSockets
-from speaker.health.datapath.probes import Syn
-from speaker.health.datapath.targets import ProbeGroup
+from speaker.health.forwarding_check.probe_sockets import ProbeSockets
+from speaker.health.forwarding_check.probes import Syn
+from speaker.health.forwarding_check.targets import ProbeGroup
 from speaker.steering import guard_rules
 from tests.support.builders_speaker import a_config, a_link, a_pool
 from tests.support.networks.hosts import ip, namespaces, nft, sysctl

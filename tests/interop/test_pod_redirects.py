@@ -16,7 +16,7 @@ from lab.waiting import until
 from metallb_py.kernel.netfilter import conntrack
 from metallb_py.kernel.netfilter.flows import Client, Frontend, Translation
 from metallb_py.kernel.netfilter.table import Table
-from speaker.avoidance import avoid_rules
+from speaker.steering.avoidance import avoid_rules
 from tests.interop.steered import HOSTS, NODES, Network, count, counted, inside, name, nft, run
 from tests.support.networks.hosts import namespaces
 

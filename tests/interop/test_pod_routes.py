@@ -3,7 +3,7 @@
 import pytest
 
 from metallb_py.kernel.host import LINUX
-from speaker.rule_loading.pod_routes import PodRoutes
+from speaker.steering.rule_loading.pod_routes import PodRoutes
 from tests.support.marks import core
 from tests.support.networks.cable import a_cable
 from tests.support.networks.hosts import ip

@@ -18,14 +18,14 @@ from metallb_py.kernel.netlink.routing import ReturnRoute
 from metallb_py.kernel.packets.ip import FOREIGN
 from speaker.decide.buckets import ALL
 from speaker.decide.world import Node
-from speaker.forwarding.model.next_hops import Policy, RingLayout
-from speaker.forwarding.model.tunnel import DEVICE, PORT, TunnelEnd, TunnelState
-from speaker.forwarding.routing.neighbors import Neighbors
-from speaker.forwarding.rules import forward_rules
-from speaker.forwarding.tunnel import rules
-from speaker.forwarding.tunnel.device import VxlanDevice
-from speaker.forwarding.tunnel.layout import layout_of
 from speaker.layer2.host.links import LinkWatch
+from speaker.steering.forwarding.model.next_hops import Policy, RingLayout
+from speaker.steering.forwarding.model.tunnel import DEVICE, PORT, TunnelEnd, TunnelState
+from speaker.steering.forwarding.routing.neighbors import Neighbors
+from speaker.steering.forwarding.rules import forward_rules
+from speaker.steering.forwarding.tunnel import rules
+from speaker.steering.forwarding.tunnel.device import VxlanDevice
+from speaker.steering.forwarding.tunnel.layout import layout_of
 from tests.interop.steered import HOSTS, NODES, Network, ask, ask_udp, count, counted, inside, mac, nft, run
 from tests.support.builders_speaker import a_config, a_pool, a_world, an_advertisement
 from tests.support.wires import Lines, at_work

@@ -13,9 +13,9 @@ from config.model import IPAddress
 from lab.network.setns import inside
 from lab.waiting import until
 from metallb_py.kernel.packets.syn import Flow, Outcome
-from speaker.health.datapath.probe_sockets import ProbeSockets
-from speaker.health.datapath.probes import LATE_ROUNDS, Syn
-from speaker.health.datapath.targets import ProbeGroup
+from speaker.health.forwarding_check.probe_sockets import ProbeSockets
+from speaker.health.forwarding_check.probes import LATE_ROUNDS, Syn
+from speaker.health.forwarding_check.targets import ProbeGroup
 from speaker.layer2.probe.tcp import connect
 from tests.support.builders_speaker import a_link
 from tests.support.marks import core

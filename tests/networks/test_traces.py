@@ -12,9 +12,9 @@ from config.model import IPAddress
 from lab.network.setns import inside
 from lab.waiting import until
 from metallb_py.kernel.packets.trace import TCP, UDP, Sighting
-from speaker.health.datapath.probe_sockets import ProbeSockets
-from speaker.health.datapath.probes import Trace, Watched
-from speaker.health.datapath.targets import ProbeGroup
+from speaker.health.forwarding_check.probe_sockets import ProbeSockets
+from speaker.health.forwarding_check.probes import Trace, Watched
+from speaker.health.forwarding_check.targets import ProbeGroup
 from tests.support.builders_speaker import a_link
 from tests.support.marks import core
 from tests.support.networks.hosts import ip

@@ -42,9 +42,9 @@ def test_the_bgp_container_loads_no_large_standard_module() -> None:
 
 
 PARTS = {
-    "fast failover": ("speaker.failover",),
-    "traffic steering": ("speaker.avoidance", "speaker.forwarding", "speaker.rule_loading", "speaker.steering"),
-    "direct server return": ("speaker.forwarding.direct_return",),
+    "fast failover": ("speaker.fast_failover",),
+    "traffic steering": ("speaker.steering",),
+    "direct server return": ("speaker.steering.forwarding.direct_return",),
     "the return path": ("speaker.return_path",),
     "BFD": ("speaker.bfd", "speaker.bgp.sessions.bfd_gate", "speaker.bgp.sessions.bfd_watch"),
     "the metrics certificate": ("cryptography.x509",),

@@ -141,11 +141,11 @@ SPEAKER: dict[str, list[Permission]] = {
     "speaker/subsystems/api.py watch secrets": some("list watch", "secrets"),
     "speaker/subsystems/api.py watch reporter.kind.resource": some("list watch", "servicel2statuses servicebgpstatuses", OURS),
     "speaker/subsystems/membership.py watch resources.PODS": some("list watch", "pods"),
-    "speaker/failover/marker.py list resources.ENDPOINT_SLICES": some(
+    "speaker/fast_failover/marker.py list resources.ENDPOINT_SLICES": some(
         "list", "endpointslices", "discovery.k8s.io", everywhere=True
     ),
-    "speaker/failover/marker.py patch resources.PODS/status": some("get patch", "pods/status", everywhere=True),
-    "speaker/failover/routed.py list_all resource": [
+    "speaker/fast_failover/marker.py patch resources.PODS/status": some("get patch", "pods/status", everywhere=True),
+    "speaker/fast_failover/routed.py list_all resource": [
         *some("list", "ingresses", "networking.k8s.io", everywhere=True),
         *some("list", "httproutes", GATEWAY_API, everywhere=True),
     ],

@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from speaker.health.proxy_client import HEALTHZ_PORT, METRICS_PORT
+from speaker.health.service_proxy.proxy_client import HEALTHZ_PORT, METRICS_PORT
 from tests.support.marks import long
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.controls import Controls

@@ -8,7 +8,7 @@ import pytest
 from lab.clients.kubectl import custom_resource
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
-from speaker.decide.promises import ANSWER_S
+from speaker.decide.time_limits import ANSWER_S
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.plan import FIRST, SECOND

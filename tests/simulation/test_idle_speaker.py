@@ -46,7 +46,7 @@ async def come_to_rest(controls: Controls):
         (layout(), set()),
         (layout("bgp"), set()),
         (layout("bgp-bfd"), {"speaker.bgp.sessions.bfd_watch"}),
-        (layout(direct=True), {"speaker.forwarding.direct_return"}),
+        (layout(direct=True), {"speaker.steering.forwarding.direct_return"}),
     ],
     ids=["layer 2", "BGP", "BFD", "direct server return"],
 )

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from metallb_py.kernel.local_http import Response
-from speaker.health.kube_proxy import Result
+from speaker.health.service_proxy.kube_proxy import Result
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.story import Ip, Layout
 

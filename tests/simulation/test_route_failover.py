@@ -12,8 +12,8 @@ from speaker.bgp.advertising.kept_routes import SETTLE_S
 from speaker.bgp.advertising.outbidding import FIRST_MED, RETURN_WAIT_S
 from speaker.bgp.advertising.route_table import MED_UPDATES_PER_BATCH
 from speaker.decide.backlog import SERVICES_PER_BATCH
-from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
+from speaker.decide.time_limits import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, READY_WAIT_S
 from speaker.gossip.joining import JOIN_WAIT_MAX_S
 from speaker.reconcile import ROUTES_WAIT_S
 from tests.support.losses import objects

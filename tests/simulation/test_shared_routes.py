@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from speaker.decide.promises import KUBERNETES_NOTICES_S, REPLACEMENT_S
+from speaker.decide.time_limits import KUBERNETES_NOTICES_S, REPLACEMENT_S
 from speaker.health.monitor import BGP_START_S
 from tests.support.simulated_cluster.scripts.controls import Controls, run
 from tests.support.simulated_cluster.story import Ip, Layout

@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from speaker.decide.promises import PATIENCE_S, REPLACEMENT_S
+from speaker.decide.time_limits import PATIENCE_S, REPLACEMENT_S
 from tests.support.simulated_cluster import plan, story
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.pods import SYSTEM

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from speaker.decide.promises import PREEMPT_DELAY_S
+from speaker.decide.time_limits import PREEMPT_DELAY_S
 from speaker.subsystems.readiness import BGP_WAIT_S
 from tests.support.losses.allowed_losses import IDLE_MAX_S
 from tests.support.marks import LONG

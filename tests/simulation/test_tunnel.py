@@ -15,10 +15,10 @@ from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.features import features_of
 from lbctl.commands import explain
 from metallb_py.kernel.netlink.routing import ReturnRoute
-from speaker.decide.promises import RULES_LEASE_S
-from speaker.forwarding.tunnel.peer_tests import PERIOD_S
-from speaker.forwarding.tunnel.runner import BLOCKED
-from speaker.rule_loading.proxy_support import BYPASSED
+from speaker.decide.time_limits import RULES_LEASE_S
+from speaker.steering.forwarding.tunnel.peer_tests import PERIOD_S
+from speaker.steering.forwarding.tunnel.runner import BLOCKED
+from speaker.steering.rule_loading.proxy_support import BYPASSED
 from tests.support.simulated_cluster import diagnosis
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.connections import Connections

@@ -36,7 +36,7 @@ from lab.harness.traffic import Target
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.paths import LabError, Paths
 from lab.waiting import WaitTimeoutError, wait_for
-from speaker.decide.promises import PREEMPT_DELAY_S
+from speaker.decide.time_limits import PREEMPT_DELAY_S
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ from metallb_py.status.health import DataPathStatus, ImpairmentStatus
 from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
-from speaker.health.datapath.path import DataPathState
-from speaker.health.impairments import ImpairmentKind
+from speaker.health.forwarding_check.path import DataPathState
+from speaker.health.link.impairments import ImpairmentKind
 
 _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
 """Failed checks that may be intentional."""

@@ -12,7 +12,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, return_path, routing
 from lbctl.analysis.nodes.routing import Routing
 from lbctl.facts.model import Facts, assigned_ips
-from speaker.avoidance.endpoint_slices import endpoints_in
+from speaker.steering.avoidance.endpoint_slices import endpoints_in
 
 
 def obstacles(key: str, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:

@@ -29,11 +29,11 @@ from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.switch import WAITS
 from metallb_py.kernel.netfilter.flows import Frontend
 from speaker import lost_pods
-from speaker.avoidance import service_redirects
-from speaker.avoidance.cluster_ips import ClusterIpPlanner
-from speaker.avoidance.endpoint_slices import is_ip, service_endpoints
-from speaker.avoidance.redirects import PodRedirects, Redirects
 from speaker.decide.failover_scope import ANNOTATION
+from speaker.steering.avoidance.endpoint_slices import is_ip, service_endpoints
+from speaker.steering.avoidance.redirects import PodRedirects, Redirects
+from speaker.steering.avoidance.service_ips import service_redirects
+from speaker.steering.avoidance.service_ips.cluster_ips import ClusterIpPlanner
 
 _OPT_IN: Final = f"If its Pods are interchangeable, annotate the Service with {ANNOTATION}=true."
 _COVER: Final = "Let fast failover cover the Pods (docs/how-to/recommended-install.md#choose-the-pods)."

@@ -14,7 +14,7 @@ from lbctl.routes.controllers import controller_of
 from lbctl.routes.matching import entries_of
 from lbctl.routes.model import Routing
 from metallb_py.kube.objects import Service
-from speaker.avoidance.pod_clients import declines, is_ingress_controller
+from speaker.steering.avoidance.ingress.pod_clients import declines, is_ingress_controller
 
 
 def is_unrecognized(controller: Service, services: Iterable[Service]) -> bool:

@@ -12,7 +12,7 @@ from lbctl.analysis.outages.features import Features
 from lbctl.analysis.outages.limits import Cause
 from lbctl.analysis.planners.bgp_routes import NodesByPeer
 from lbctl.facts.model import Facts
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.decide.world import World
 
 

@@ -19,11 +19,11 @@ from lbctl.analysis.planners.bgp_routes import with_bgp
 from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class, predict
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
-from speaker.avoidance.endpoint_slices import endpoints_in, pod_name
-from speaker.avoidance.pod_clients import is_ingress_controller
-from speaker.avoidance.pod_ips import PodIpPlanner
 from speaker.decide.failover_scope import Scope
 from speaker.lost_pods import DNS_PORT
+from speaker.steering.avoidance.endpoint_slices import endpoints_in, pod_name
+from speaker.steering.avoidance.ingress.pod_clients import is_ingress_controller
+from speaker.steering.avoidance.ingress.pod_ips import PodIpPlanner
 
 _DNS_NAMES: Final = frozenset({"kube-dns", "coredns"})
 _ETCD_MEMBERS_MIN: Final = 3

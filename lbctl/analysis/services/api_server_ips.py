@@ -7,7 +7,7 @@ from config.model import IPAddress
 from lbctl.analysis.services.reachability import node_ips
 from lbctl.facts.model import Facts
 from lbctl.migrate import kube_vip
-from speaker.avoidance.endpoint_slices import endpoints_in
+from speaker.steering.avoidance.endpoint_slices import endpoints_in
 
 
 def off_nodes(facts: Facts) -> set[IPAddress]:

@@ -13,7 +13,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
 from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import EndpointSlice, Service, ServicePort
-from speaker.avoidance.endpoint_slices import endpoints_in
+from speaker.steering.avoidance.endpoint_slices import endpoints_in
 
 CILIUM_PLACEHOLDER: Final = "192.192.192.192"
 """The only endpoint of the Service of Cilium's Ingress or Gateway. Each node passes that traffic to its own Envoy."""

@@ -30,7 +30,7 @@ from speaker.bgp.peers.addresses import (
     reachable_address,
 )
 from speaker.bgp.peers.model import Bfd, NodeFacts, Peering
-from speaker.decide.promises import GRACEFUL_RESTART_S
+from speaker.decide.time_limits import GRACEFUL_RESTART_S
 
 HOLD_TIME_S: Final = 90
 """The default hold time (RFC 4271 section 10, and MetalLB)."""

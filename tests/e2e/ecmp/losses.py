@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from lab.harness.connections import Connection
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.e2e.ecmp.flows import FLOWS
 from tests.e2e.everyday.oracle import SLACK_S, Outage
 from tests.support.losses.setups import Mode, Setup

@@ -20,7 +20,7 @@ from lab.paths import Paths
 from lab.routers import fabric
 from lab.routers.model import Kind
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.e2e.ecmp import network
 from tests.e2e.ecmp.flows import open_flows
 from tests.e2e.ecmp.losses import OFF, ON, Loss, Losses

@@ -18,9 +18,9 @@ from metallb_py.kube.objects import SERVICE_NAME_LABEL, Pod
 from metallb_py.kube.store import full_fingerprint
 from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
-from speaker.failover import routed
-from speaker.failover.marker import CONCURRENCY, Marker, Outcome, check_permission
-from speaker.failover.quorum import Mark
+from speaker.fast_failover import routed
+from speaker.fast_failover.marker import CONCURRENCY, Marker, Outcome, check_permission
+from speaker.fast_failover.quorum import Mark
 from speaker.inputs import cache_transform
 from speaker.inputs.stores import Stores
 from speaker.lost_pods import PodSelection

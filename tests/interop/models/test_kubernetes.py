@@ -17,8 +17,8 @@ from metallb_py.kernel.netfilter.flows import Flow
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import DAEMON_SETS, ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
-from speaker.health.kube_proxy import FirstSync, Masquerading, Result
-from speaker.health.proxy_client import ProxyClient
+from speaker.health.service_proxy.kube_proxy import FirstSync, Masquerading, Result
+from speaker.health.service_proxy.proxy_client import ProxyClient
 from tests.interop.models.programs import running_program
 from tests.interop.peers import US, wired
 from tests.support.api_servers import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, Server, client_of, rbac_in_force, running_server

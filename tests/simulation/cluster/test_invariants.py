@@ -11,8 +11,8 @@ from lab.observation.port_security import Offence
 from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
 from metallb_py.kernel.packets import arp
 from speaker.decide.world import Link, Node
-from speaker.forwarding.model.tunnel import DEVICE, mac_of
-from speaker.forwarding.tunnel import layout as tunnel_layout
+from speaker.steering.forwarding.model.tunnel import DEVICE, mac_of
+from speaker.steering.forwarding.tunnel import layout as tunnel_layout
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.invariants import READING_S
 from tests.support.simulated_cluster.nftables import CLIENT_TTL, Table

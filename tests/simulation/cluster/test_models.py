@@ -15,7 +15,7 @@ import pytest
 
 from metallb_py.kernel.netfilter.flows import Flow
 from metallb_py.kernel.netfilter.ruleset import Ruleset
-from speaker.forwarding.rules.forward_rules import KIND
+from speaker.steering.forwarding.rules.forward_rules import KIND
 from tests.support import virtual_time
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.generate import generate

@@ -9,7 +9,7 @@ import pytest
 
 from memberlist.effects import Left
 from speaker.decide.peer_table import Host
-from speaker.failover.quorum import DEAD_NODES_MAX
+from speaker.fast_failover.quorum import DEAD_NODES_MAX
 from speaker.gossip.hosts.host_watch import LINGER_S
 from tests.simulation.memberlist.voters import Voters
 from tests.support.marks import LONG

@@ -12,8 +12,8 @@ from memberlist import profiles
 from memberlist.effects import UpdateMeta
 from speaker.decide.health import Check, Fault
 from speaker.decide.plan import decide
-from speaker.health import report
-from speaker.health.report import HealthReport
+from speaker.health.reports import report
+from speaker.health.reports.report import HealthReport
 from tests.support.builders_speaker import a_service, a_world
 from tests.support.marks import LONG
 from tests.support.memberlist.network import Power

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from memberlist import profiles
 from memberlist.effects import Joined, MemberEvent, MessageReceived, Refuted, SendMessage
 from speaker.decide.peer_table import PeerTable
-from speaker.failover.quorum import Mark, Quorum
+from speaker.fast_failover.quorum import Mark, Quorum
 from speaker.gossip import member_events
 from speaker.gossip.hosts.host_probe import ROUND_S, ROUNDS
 from speaker.gossip.hosts.host_watch import FRESH_S, TURN_S, HostWatch, ProbeHost, SendToMembers

@@ -20,7 +20,7 @@ from lab.network import netns
 from lab.network.topology import DEFAULT_BIG_NETWORK, NETWORK6, POD_NETWORK, POD_NETWORK6
 from lab.paths import REPO_ROOT
 from lab.supervision.lifecycle import PrerequisiteError
-from speaker.forwarding.model import tunnel
+from speaker.steering.forwarding.model import tunnel
 
 _UNPACK = """
 download() {

@@ -10,7 +10,7 @@ import msgspec
 
 from config.model import IPAddress
 from metallb_py.kube.resources import resource_of
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 from tests.support.losses.allowed_losses import DEFAULT_HOLD_TIME_S
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.api import ApiServer

@@ -11,7 +11,7 @@ from controller import run as controller
 from controller import settings as controller_settings
 from speaker import settings as speaker_settings
 from speaker.edges import Edges
-from speaker.health.proxy_client import ProxyClient
+from speaker.health.service_proxy.proxy_client import ProxyClient
 from speaker.run import Speaker
 from tests.support.simulated_cluster import netfilter, sockets, tunnel
 from tests.support.simulated_cluster.api import ApiServer

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from metallb_py.kernel.netfilter.flows import Flow
-from speaker.forwarding.rules.next_hop_rules import RING_TTL
+from speaker.steering.forwarding.rules.next_hop_rules import RING_TTL
 from tests.support.losses.allowed_losses import Backends
 from tests.support.simulated_cluster.cluster import Cluster, Service
 from tests.support.simulated_cluster.nftables import ACCEPT, Packet

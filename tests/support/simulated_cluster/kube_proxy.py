@@ -9,8 +9,8 @@ from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel.local_http import Response
-from speaker.health.kube_proxy import Result
-from speaker.health.proxy_client import HEALTHZ_PORT, HEALTHZ_TIMEOUT_S, METRICS_PORT
+from speaker.health.service_proxy.kube_proxy import Result
+from speaker.health.service_proxy.proxy_client import HEALTHZ_PORT, HEALTHZ_TIMEOUT_S, METRICS_PORT
 from tests.support.simulated_cluster.api import ApiServer, Informer
 from tests.support.simulated_cluster.control_plane import ControlPlane, ServiceView
 from tests.support.simulated_cluster.node import Node

@@ -20,10 +20,10 @@ from metallb_py.kernel.netlink.gateways import RT_TABLE_MAIN
 from metallb_py.kernel.netlink.model import Route
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from speaker.decide.world import Link
-from speaker.forwarding.rules.connection_sets import SHORT_IDLE_S
 from speaker.layer2.host.link_reader import LinkListener
 from speaker.restart import answer_rules
 from speaker.steering import guard_rules
+from speaker.steering.forwarding.rules.connection_sets import SHORT_IDLE_S
 from tests.support.simulated_cluster.kernel_answers import AnswerTable
 from tests.support.simulated_cluster.nftables import Table
 from tests.support.simulated_cluster.node import Node

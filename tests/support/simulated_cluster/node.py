@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from config.model import IPAddress
     from metallb_py.kernel.host import HostKernel
     from metallb_py.kernel.local_http import Response
-    from speaker.health.kube_proxy import Result
+    from speaker.health.service_proxy.kube_proxy import Result
     from tests.support.simulated_cluster.containers import SpeakerContainer
     from tests.support.simulated_cluster.kernel_answers import KernelAnswers
     from tests.support.simulated_cluster.kube_proxy import KubeProxy

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from speaker.health.kube_proxy import STARTUP_S
+from speaker.health.service_proxy.kube_proxy import STARTUP_S
 from tests.support.losses.allowed_losses import RECOVERY_AFTER_API_OUTAGE_S, RECOVERY_S
 from tests.support.simulated_cluster import diagnosis, oracle, recovery
 from tests.support.simulated_cluster.clients import Clients

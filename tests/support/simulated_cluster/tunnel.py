@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from config.model import IPAddress
-from speaker.forwarding.tunnel.layout import Layout
-from speaker.forwarding.tunnel.rules import DELIVERY
+from speaker.steering.forwarding.tunnel.layout import Layout
+from speaker.steering.forwarding.tunnel.rules import DELIVERY
 from tests.support.simulated_cluster.plan import FIRST, SECOND, Network
 from tests.support.simulated_cluster.switch import FRAME_S, Switch
 

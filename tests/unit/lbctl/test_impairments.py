@@ -6,7 +6,8 @@ from lbctl.analysis.doctor.probes import Probe, evaluate, plan
 from lbctl.analysis.nodes import node_health
 from memberlist import Starved
 from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
-from speaker.health import impairments, status
+from speaker.health import status
+from speaker.health.link import impairments
 from tests.support.lbctl.clusters import a_cluster, a_service, announced, endpoints
 from tests.support.lbctl.statuses import speaker
 

@@ -10,9 +10,9 @@ from metallb_py.kernel.netfilter.flows import Frontend
 from metallb_py.kube import resources
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.objects import SERVICE_NAME_LABEL
-from speaker.avoidance.pod_ips import PodIpPlanner
 from speaker.decide.failover_scope import ANNOTATION, Scope
 from speaker.inputs import cache_transform
+from speaker.steering.avoidance.ingress.pod_ips import PodIpPlanner
 from tests.support.builders_speaker import a_service, a_world
 from tests.support.wires import Lines
 

@@ -29,7 +29,7 @@ from speaker.decide import interfaces
 from speaker.decide.plan import Plan
 from speaker.decide.world import Link, Speakers
 from speaker.gossip.sticky import StickyTable
-from speaker.health.proxy_client import ProxyClient
+from speaker.health.service_proxy.proxy_client import ProxyClient
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import Stores, config_fingerprint, node_fingerprint, service_fingerprint, slice_fingerprint
 from speaker.layer2.arp_budget import ArpBudget

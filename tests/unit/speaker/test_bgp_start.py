@@ -3,8 +3,8 @@
 import pytest
 
 from config.model import Peer
-from speaker.health.bgp_start import BgpStart
-from speaker.health.report import HealthReport
+from speaker.health.reports.report import HealthReport
+from speaker.health.sessions.bgp_start import BgpStart
 
 PEERS = [Peer(name, 65000, 65001, graceful_restart=True) for name in "ab"]
 

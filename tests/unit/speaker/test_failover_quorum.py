@@ -13,7 +13,7 @@ import pytest
 from memberlist.effects import Cause, Endpoint, Joined, Left, Member, Refuted, Suspected, Updated
 from memberlist.messages import State
 from speaker.decide.peer_table import Host, PeerTable
-from speaker.failover.quorum import Mark, Quorum
+from speaker.fast_failover.quorum import Mark, Quorum
 from speaker.gossip import member_events
 from speaker.gossip.hosts.host_watch import FRESH_S, LINGER_S, PROBES_MAX, TURN_S, HostWatch, ProbeHost, SendToMembers
 from speaker.gossip.messages import HostState, Vote

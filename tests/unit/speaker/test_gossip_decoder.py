@@ -16,7 +16,7 @@ from speaker.gossip.messages import (
 )
 from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.gossip_decoder import INFO_LENGTH_MAX, decode
-from speaker.health.messages import LinkQuery
+from speaker.health.reports.messages import LinkQuery
 
 
 def tagged(kind, fields):

@@ -15,7 +15,7 @@ from speaker.decide.failover_scope import Scope
 from speaker.decide.health import BgpRestart, Check, Fault, NodeHealth, Restart, peer_id
 from speaker.decide.peer_table import departed_health
 from speaker.decide.world import Cluster, Node, TrafficPolicy, World
-from speaker.failover.routed import HTTP_ROUTES, backends
+from speaker.fast_failover.routed import HTTP_ROUTES, backends
 from speaker.lost_pods import ANNOTATION, Candidate, PodSelection
 from tests.support.builders_speaker import a_config, a_service, a_world, an_advertisement, labelled
 from tests.unit.speaker.bgp.builders import router

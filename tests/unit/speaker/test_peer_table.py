@@ -15,7 +15,7 @@ from speaker.decide.peer_table import (
     routes_at,
     without_speaker_but_routes,
 )
-from speaker.decide.promises import KUBERNETES_NOTICES_S, PATIENCE_S, REPLACEMENT_S
+from speaker.decide.time_limits import KUBERNETES_NOTICES_S, PATIENCE_S, REPLACEMENT_S
 from speaker.decide.world import Cluster, Node
 from tests.unit.speaker.bgp.builders import router
 from tests.unit.speaker.peers import a_table, join

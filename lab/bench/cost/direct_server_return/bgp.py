@@ -21,7 +21,7 @@ from lab.harness.site import load_balancer
 from lab.harness.testbed import DIRECT, TARGETS, TIMEOUT_S
 from lab.observation.process_stats import rss_mib
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 
 CONNECTIONS_PER_S: Final = 50
 SERVICES: Final = 10

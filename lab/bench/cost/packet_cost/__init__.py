@@ -29,7 +29,7 @@ from lab.network.setns import inside
 from lab.network.topology import CLIENT, FIRST_POOL_OFFSET
 from lab.paths import LabError, Paths
 from lab.waiting import until
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 
 DOWNLOAD: Final = downloads.for_lab
 MEASURED: Final = "n1"

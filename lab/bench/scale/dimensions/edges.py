@@ -19,7 +19,7 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.decide.world import Link
 from speaker.edges import Edges, linux_edges
-from speaker.health.proxy_client import ProxyClient
+from speaker.health.service_proxy.proxy_client import ProxyClient
 from speaker.layer2.host.link_reader import LinkListener
 from speaker.settings import Settings
 

@@ -9,8 +9,8 @@ from typing import Any, Final, TypeAlias
 
 from config.model import NodeName
 from config.rules import DIFFERENT_PODS, OWN_PREFIX, ROUTE_FAILOVER
+from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.decide.election import elect
-from speaker.decide.shares import DIRECT_RETURN
 
 Document: TypeAlias = dict[str, Any]
 Burst: TypeAlias = list[Document]

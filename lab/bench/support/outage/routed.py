@@ -23,7 +23,7 @@ from lab.network.topology import CLIENT
 from lab.routers import fabric
 from lab.routers.model import Bfd, Kind
 from lab.waiting import wait_for
-from speaker.decide.shares import DIRECT_RETURN
+from speaker.decide.direct_return import DIRECT_RETURN
 
 HOLD_TIME_S: Final = 9
 DEFAULT_HOLD_TIME_S: Final = 90

@@ -13,7 +13,7 @@ from config.rules import ASK_FIRST
 from metallb_py.kernel.local_http import Response
 from metallb_py.kernel.packets import arp, ndp
 from speaker.decide.election import elect
-from speaker.health.kube_proxy import Result
+from speaker.health.service_proxy.kube_proxy import Result
 from speaker.inputs.conditions import ANNOUNCED, ASSIGNED
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.plan import FIRST

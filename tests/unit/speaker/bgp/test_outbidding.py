@@ -20,8 +20,8 @@ from speaker.bgp.advertising.routes import decide
 from speaker.bgp.exabgp import api
 from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.peer_table import PeerEvent, PeerTable
-from speaker.decide.promises import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, PATIENCE_S, READY_WAIT_S
 from speaker.decide.route_failover import Kept
+from speaker.decide.time_limits import GRACEFUL_RESTART_S, KUBERNETES_NOTICES_S, PATIENCE_S, READY_WAIT_S
 from tests.support.builders_speaker import a_service
 from tests.unit.speaker.bgp.builders import ME, SITE, a_cluster, an_ad, router, web
 from tests.unit.speaker.peers import join

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from speaker.decide.health import Check, Fault
-from speaker.health.boot import FIRST_SPEAKER_S, STARTING, BootWait
-from speaker.health.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync, Result, parse_metrics
+from speaker.health.service_proxy.boot import FIRST_SPEAKER_S, STARTING, BootWait
+from speaker.health.service_proxy.kube_proxy import LATE_STARTUP_S, STARTUP_S, FirstSync, Result, parse_metrics
 from tests.support.builders_speaker import a_service, a_world
 
 DUAL_STACK = replace(a_service(), addresses=(ip_address("192.0.2.100"), ip_address("2001:db8::100")))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from speaker.health.flapping import WINDOW_S, Flaps
+from speaker.health.link.flapping import WINDOW_S, Flaps
 
 
 def after(*outages, now, down_since=None):

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from metallb_py.kube import objects
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health.damping import COMMON_RECOVERY_S, HOLD_DOWN_S, CommonFaults, Damper
-from speaker.health.datapath.targets import scopes
+from speaker.health.forwarding_check.targets import scopes
 from speaker.health.from_api import speaker_nodes
-from speaker.health.kube_proxy import ProxyCheck, Result, parse
 from speaker.health.local import LocalChecks, own_addresses
-from speaker.health.report import KubeProxyState
+from speaker.health.reports.report import KubeProxyState
+from speaker.health.service_proxy.kube_proxy import ProxyCheck, Result, parse
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import node_of
 from speaker.inputs.stores import probe_port

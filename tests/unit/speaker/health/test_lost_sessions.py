@@ -6,8 +6,8 @@ from config.model import ObjectRef
 from config.problem import Problem, Severity
 from speaker.bgp.exabgp.reasons import NO_EXABGP
 from speaker.decide.health import peer_id
-from speaker.health.lost_sessions import OtherSession, SessionHistory, missing_sessions, why_lost
-from speaker.health.report import HealthReport, SessionRecord
+from speaker.health.reports.report import HealthReport, SessionRecord
+from speaker.health.sessions.lost_sessions import OtherSession, SessionHistory, missing_sessions, why_lost
 
 SPECS = {
     "tor": {"peerAddress": "192.0.2.1"},

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager, closing, suppress
 import pytest
 
 from metallb_py.kernel.local_http import BODY_MAX
-from speaker.health import proxy_client
-from speaker.health.kube_proxy import FirstSync, Masquerading, Result
+from speaker.health.service_proxy import proxy_client
+from speaker.health.service_proxy.kube_proxy import FirstSync, Masquerading, Result
 
 RESPONSES = {
     "length": (b"Content-Length: 2\r\n\r\n{}", Result.SYNCED),

@@ -1,10 +1,10 @@
 """The report that a speaker's successor gets from the peers that saw it leave."""
 
-from speaker.decide.promises import REPLACEMENT_S
+from speaker.decide.time_limits import REPLACEMENT_S
 from speaker.gossip_decoder import decode
-from speaker.health import messages
-from speaker.health.report import HealthReport, SessionRecord, encode
-from speaker.health.session_relay import SessionRelay
+from speaker.health.reports import messages
+from speaker.health.reports.report import HealthReport, SessionRecord, encode
+from speaker.health.reports.session_relay import SessionRelay
 
 WITH_SESSION = encode(HealthReport(bgp=True, sessions=SessionRecord(worked=(7,))))
 

@@ -4,7 +4,7 @@ from ipaddress import IPv6Address
 
 import pytest
 
-from speaker.health.witness_log import RouterLog
+from speaker.health.link.router_log import RouterLog
 from speaker.layer2.arp_budget import RETRY_S, SHARED_MIN, WINDOW_S, ArpBudget
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE, ProbeResult, ProbeScheduler, SendProbe
 from tests.support.builders_speaker import ETH0, ETH1, VIP

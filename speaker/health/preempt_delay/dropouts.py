@@ -1,0 +1,88 @@
+"""Tells whether a loss of contact with other speakers was this node's own outage, a "dropout", or theirs. Pure.
+
+In a partition, each side declares the other dead. So that alone is a dropout only for a node that has missed nobody, because it
+was frozen. Any other node also needs evidence against its own link: lost carrier, or a silent router while it is in the
+minority.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import Final
+
+from config.model import NodeName
+from speaker.decide.peer_table import PeerTable, SpeakerState
+from speaker.decide.time_limits import ANSWER_S
+
+MISSED_S: Final = 30.0
+"""For this long, a missed member, router or session belongs to the present outage."""
+_REFUTED_WITHIN_S: Final = 0.5
+"""A shorter suspicion may come from a slow link."""
+
+
+class Dropouts:
+    """Collects evidence that a loss of contact was this node's own outage.
+
+    Call update() after a change of the members or the link.
+    """
+
+    def __init__(self, peers: PeerTable) -> None:
+        self.is_away = False
+        """Whether this node's link has failed for so long that the others have taken its IPs."""
+        self._peers = peers
+        self._missed_at: dict[NodeName, float] = {}
+        self._link_fails = False
+        self._link_recovered_at = -math.inf
+        self._router_silent_at = -math.inf
+        self._session_lost_at = -math.inf
+        self._sessions_down: frozenset[int] = frozenset()
+
+    def on_member_missed(self, node: NodeName, now: float) -> None:
+        """Record that a member is suspected or dead, or was so until now."""
+        self._missed_at[node] = now
+
+    def update(self, now: float, *, has_carrier: bool, router_is_silent: bool, hears_nobody: bool) -> None:
+        """Reevaluate whether this node's own link has cut it off, from carrier, router replies and the missing members."""
+        self._missed_at = {node: at for node, at in self._missed_at.items() if now < at + MISSED_S}
+        rows = [self._peers[node] for node in self._missed_at]
+        dead_count = sum(row.speaker is SpeakerState.DEAD for row in rows)
+        suspects = [row for row in rows if row.speaker is SpeakerState.SUSPECTED]
+        unreached_count = sum(now >= row.suspected_at + _REFUTED_WITHIN_S for row in suspects)
+        member_count = len(self._peers.names)
+        reached_count = 1 if hears_nobody else member_count - unreached_count
+        is_in_minority = 2 * reached_count < member_count + dead_count
+
+        if router_is_silent:
+            self._router_silent_at = now
+        link_fails = not has_carrier or (router_is_silent and is_in_minority)
+        if self._link_fails and not link_fails:
+            self._link_recovered_at = now
+        self._link_fails = link_fails
+
+        # A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
+        may_be_deaf = has_carrier and hears_nobody and bool(self._peers.members)
+        if link_fails and dead_count and not may_be_deaf:
+            self.is_away = True
+        elif not link_fails and self._peers.members:
+            self.is_away = False
+
+    def follow_sessions(self, down: Collection[int], now: float) -> None:
+        """Record the BGP sessions that are not established."""
+        if not self._sessions_down.issuperset(down):
+            self._session_lost_at = now
+        self._sessions_down = frozenset(down)
+
+    def has_lost_session(self, now: float) -> bool:
+        """Return whether a BGP session has ended lately."""
+        return now < self._session_lost_at + MISSED_S
+
+    def has_missed_router(self, now: float) -> bool:
+        """Return whether the routers have been silent lately."""
+        return now < self._router_silent_at + MISSED_S
+
+    def is_dropout(self, now: float) -> bool:
+        """Return whether it is this node's fault that a member has declared it dead."""
+        link_has_failed = self._link_fails or now < self._link_recovered_at + ANSWER_S
+        was_mutual = any(now < at + MISSED_S for at in self._missed_at.values())
+        return link_has_failed or not was_mutual

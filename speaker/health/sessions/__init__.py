@@ -1,0 +1,1 @@
+"""What a new speaker knows of its predecessor's BGP sessions."""

@@ -1,0 +1,1 @@
+"""Decides when a redirect ends. Start at redirect_expiry.py."""

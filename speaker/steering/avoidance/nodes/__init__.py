@@ -1,0 +1,1 @@
+"""Decides which nodes to avoid. Start at node_conditions.py."""

@@ -1,0 +1,1 @@
+"""Finds out which Pods another may replace. Start at failover_coverage.py."""

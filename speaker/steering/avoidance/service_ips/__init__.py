@@ -1,0 +1,1 @@
+"""Plans the redirects of external IPs and cluster IPs. Start at external_ips.py."""

@@ -1,0 +1,73 @@
+"""Delays an IP's announcement until its forwarding rules are loaded.
+
+Example: an IP moves from node a to this node. If the gratuitous ARP went out at once, the packets of a's connections would
+arrive here before any rule forwards them, and this node would reset them. How long the delay lasts depends on the move:
+
+    planned move   a serves meanwhile, so wait until the latest rules are fully in effect
+    failover       no node serves, so any rules that were requested since the failure are enough, even while this
+                   node's own connections are still being copied from conntrack
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container, Iterable
+from typing import Final
+
+from config.model import IPAddress
+from speaker.steering.forwarding.model.loader_requests import RulesLoaded
+from speaker.steering.forwarding.model.next_hops import Policies, Policy
+
+MAX_DELAY_S: Final = 5.0
+"""The longest that an announcement waits for its rules. Only an nft that hangs takes this long."""
+LOAD_S: Final = 1.5
+"""The last part of MAX_DELAY_S, which is reserved for loading the rules. Unanswered queries are given up by then."""
+
+
+class AnnouncementDelays:
+    """The IPs whose announcement waits for forwarding rules. `until` has the deadline of each."""
+
+    def __init__(self) -> None:
+        self.until: dict[IPAddress, float] = {}
+        self._since_failure: dict[IPAddress, set[Policy | None]] = {}
+        """For each IP in a failover, the policies that were requested since the failure. None stands for no rules."""
+
+    def delay(self, address: IPAddress, now: float, *, is_failover: bool = False) -> None:
+        """Delay an IP's announcement until its rules are loaded. An existing deadline is not extended."""
+        self.until.setdefault(address, now + MAX_DELAY_S)
+        if is_failover:
+            self._since_failure[address] = set()
+
+    def load_by(self, with_inherited_rules: Container[object]) -> float:
+        """Return the latest time to start loading rules, so that each delayed IP has some before it must be announced.
+
+        An IP with rules from the previous speaker has some already, and sets no deadline.
+        """
+        deadlines = (until for ip, until in self.until.items() if ip not in with_inherited_rules)
+        return min(deadlines, default=math.inf) - LOAD_S
+
+    def step(self, requested: Policies | None, loaded: RulesLoaded, now: float) -> None:
+        """Release the announcements whose rules are loaded, or whose deadline has passed.
+
+        `requested` has each IP's policy, or description of its rules, as the forwarder wants it now; None if not known yet.
+        `loaded` has the last request that the loader carried out, and the part of it that is `in_effect` already.
+        """
+        overdue = [ip for ip, until in self.until.items() if now >= until]
+        up_to_date = []
+        if requested is not None:
+            # Enough for any move: the latest policy is fully in effect.
+            up_to_date = [ip for ip in self.until if requested.get(ip) == loaded.in_effect.get(ip)]
+            for address, policies in self._since_failure.items():
+                policies.add(requested.get(address))
+        # Enough for a failover: the loader has loaded one of those policies, though it may still be copying connections.
+        loaded_since_failure = [ip for ip, policies in self._since_failure.items() if loaded.requested.get(ip) in policies]
+        self._end([*overdue, *up_to_date, *loaded_since_failure])
+
+    def end_all(self) -> None:
+        """Release all delayed announcements without waiting for their rules."""
+        self._end(list(self.until))
+
+    def _end(self, addresses: Iterable[IPAddress]) -> None:
+        for address in addresses:
+            self.until.pop(address, None)
+            self._since_failure.pop(address, None)

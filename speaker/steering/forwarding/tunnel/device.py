@@ -1,0 +1,149 @@
+"""This node's end of the tunnel in the kernel: the VXLAN device, its two nftables tables, and the socket for tests."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, Protocol, TypeAlias
+
+from metallb_py.kernel.netfilter.program import ProgramError
+from metallb_py.kernel.netfilter.ruleset import Ruleset
+from metallb_py.kernel.netfilter.table import Table
+from metallb_py.kernel.netlink import vxlan
+from metallb_py.kernel.packets import bpf, sockets
+from speaker.steering.forwarding.model.tunnel import DEVICE, PORT
+from speaker.steering.forwarding.tunnel import rules
+from speaker.steering.forwarding.tunnel.layout import Layout
+
+ETHERNET_MTU: Final = 1500
+MODULES: Final = "vxlan, sch_ingress, cls_u32 and act_mirred"
+
+
+class TunnelDevice(Protocol):
+    """This node's end of the tunnel."""
+
+    async def configure(self, layout: Layout) -> int:
+        """Make the kernel match a layout, and return the device's index. Raise OSError with a message for the user."""
+
+    def renew(self) -> bool:
+        """Renew the lease. Return False if something is gone, so that configure() is needed."""
+
+    def ask(self, peer: bytes) -> None:
+        """Send a test to the end with this MAC address. Its kernel answers."""
+
+    def answer(self, peer: bytes) -> None:
+        """Send an answer unasked."""
+
+    async def close(self, *, remove: bool) -> None:
+        """Stop renewing the lease. Unless the tunnel is removed, it works until that ends."""
+
+
+OpenTunnel: TypeAlias = Callable[[Callable[[bytes], None]], TunnelDevice]
+"""Takes the function that gets the MAC address of each end that answers."""
+
+
+class VxlanDevice:
+    """The real TunnelDevice. It changes only what differs from the last layout."""
+
+    def __init__(self, answered: Callable[[bytes], None]) -> None:
+        self._answered = answered
+        self._loop = asyncio.get_running_loop()
+        self._tables = (Table(rules.DELIVERY), Table(rules.MSS))
+        self._loaded: dict[Table, Ruleset] = {}
+        self._filtered: object = None
+        """The inputs of the tc filters that are in effect."""
+        self._index = 0
+        self._mac = b""
+        self._test_size = 0
+        self._socket: socket.socket | None = None
+
+    async def configure(self, layout: Layout) -> int:
+        """Make the kernel match a layout, and return the device's index."""
+        try:
+            index = self._configure_device(layout)
+        except PermissionError as error:
+            raise OSError("the speaker lacks the capability NET_ADMIN") from error
+        except OSError as error:
+            modules = f"act_vlan, {MODULES}" if layout.has_tags else MODULES
+            needs = f"it needs UDP port {PORT}, and the kernel modules {modules}"
+            raise OSError(f"cannot set up the tunnel {DEVICE}: {error.strerror}; {needs}") from error
+        path_mtus = filter(None, map(vxlan.path_mtu, layout.peers.values()))
+        mtu = min(path_mtus, default=ETHERNET_MTU)
+        overhead = vxlan.OVERHEAD[layout.version]
+        self._test_size = min(mtu, ETHERNET_MTU) - overhead  # A peer may lack jumbo frames.
+        self._mac = layout.mac
+        try:
+            await self._load((rules.delivery(layout, index), rules.lower_mss(layout, mtu - overhead)))
+        except ProgramError as error:
+            raise OSError(f"cannot load the rules of the tunnel {DEVICE}: {error}") from error
+        if index != self._index:
+            self._listen()
+            self._index = index
+        return index
+
+    def _configure_device(self, layout: Layout) -> int:
+        index = vxlan.ensure_device(DEVICE, PORT, layout.version)
+        links = {link.index: link.incarnation for _, link in layout.arrivals}
+        inputs = (index, links, layout.has_tags)
+        if inputs != self._filtered:
+            vxlan.set_filters(index, links, untag=layout.has_tags)
+            self._filtered = inputs
+        vxlan.set_up(index)
+        vxlan.set_peers(index, layout.peers)
+        return index
+
+    async def _load(self, rulesets: tuple[Ruleset, Ruleset]) -> None:
+        for table, wanted in zip(self._tables, rulesets, strict=True):
+            if self._loaded.get(table) != wanted:
+                if not table.loaded:
+                    await table.check(wanted)
+                await table.load(wanted)
+                self._loaded[table] = wanted
+
+    def _listen(self) -> None:
+        self._close_socket()
+        self._socket = sockets.listen(DEVICE, rules.ANSWER, bpf.matching())
+        self._loop.add_reader(self._socket, self._read, self._socket)
+
+    def _read(self, source: socket.socket) -> None:
+        for frame in sockets.waiting(source):
+            if frame[:6] == self._mac:
+                self._answered(frame[6:12])
+
+    def renew(self) -> bool:
+        """Renew the lease. Return False if a table or the device is gone."""
+        self._loaded = {table: loaded for table, loaded in self._loaded.items() if table.renew()}
+        return len(self._loaded) == len(self._tables) and vxlan.is_up(self._index)
+
+    def ask(self, peer: bytes) -> None:
+        """Send a test that is as large as a client's TCP segments."""
+        self._send(peer, rules.ASK, self._test_size)
+
+    def answer(self, peer: bytes) -> None:
+        """Send an answer unasked."""
+        self._send(peer, rules.ANSWER, 46)
+
+    def _send(self, peer: bytes, ethertype: int, size: int) -> None:
+        if self._socket is not None:
+            with suppress(OSError):  # The frame counts as lost.
+                self._socket.sendto(peer + self._mac + ethertype.to_bytes(2) + bytes(size), (DEVICE, ethertype))
+
+    async def close(self, *, remove: bool) -> None:
+        """Stop renewing the lease, and perhaps delete the tables and the device."""
+        self._close_socket()
+        for table in self._tables:
+            with suppress(OSError):
+                if remove and table.loaded:
+                    await table.load(Ruleset())
+            table.close()
+        with suppress(OSError):
+            if remove:
+                vxlan.delete_device(DEVICE)
+
+    def _close_socket(self) -> None:
+        if self._socket is not None:
+            self._loop.remove_reader(self._socket)
+            self._socket.close()
+            self._socket = None

@@ -1,0 +1,176 @@
+"""The tunnel's layout, rules and tests. tests/interop/test_tunnel.py has the kernel, and tests/simulation whole speakers."""
+
+from ipaddress import ip_address, ip_interface, ip_network
+
+import pytest
+from msgspec.structs import replace
+
+from metallb_py.kernel.netlink.vxlan import arrival_mac
+from speaker.decide.health import NodeHealth, Steers
+from speaker.decide.steering_facts import SteeringFacts, covers
+from speaker.decide.world import Node
+from speaker.steering.forwarding import published
+from speaker.steering.forwarding.model.startup import ForwardingPhase
+from speaker.steering.forwarding.model.tunnel import TunnelState, mac_of
+from speaker.steering.forwarding.tunnel import rules
+from speaker.steering.forwarding.tunnel.layout import layout_of
+from speaker.steering.forwarding.tunnel.peer_tests import BURST, PERIOD_S, PeerTests, TunnelVerdict
+from tests.support.builders_speaker import a_config, a_link, a_pool, a_service, a_world, an_advertisement
+
+IPS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "2001:db8::3"}
+NODES = {name: Node(name, uid=f"uid-{name}", internal_ip=ip_address(text)) for name, text in IPS.items()}
+UPLINK = a_link("eth0", 2, subnets=(ip_network("10.0.0.0/24"),), gateways=(ip_address("10.0.0.254"),))
+SECOND = a_link("eth1", 3, subnets=(ip_network("192.0.2.0/25"),))
+UNNUMBERED = a_link("vlan20", 4)
+
+
+def layout(*services, links=(UPLINK, SECOND, UNNUMBERED), config=None):
+    return layout_of(a_world("a b c", *services, node=NODES, links=links, config=config))
+
+
+def link_for(found, address):
+    return next((link.name for span, link in found.arrivals if ip_address(address) in span), None)
+
+
+def test_the_peers_are_the_other_nodes_with_an_ip_of_this_nodes_version():
+    assert layout().peers == {mac_of(NODES["b"]): ip_address("10.0.0.2")}
+    assert layout_of(a_world()) is None
+
+
+def test_a_node_that_is_created_again_has_another_mac_address():
+    assert mac_of(NODES["a"]) != mac_of(replace(NODES["a"], uid="new"))
+
+
+def test_an_ip_comes_out_in_its_subnet_or_else_where_the_default_route_is():
+    found = layout()
+    assert [link_for(found, ip) for ip in ("192.0.2.127", "192.0.2.128", "10.0.0.1")] == ["eth1", "eth0", None]
+
+
+def test_a_link_without_carrier_delivers_nothing_that_another_can():
+    assert link_for(layout(links=(replace(UPLINK, carrier=False), SECOND)), "192.0.2.200") == "eth1"
+
+
+@pytest.mark.parametrize(
+    "advertisement",
+    [an_advertisement(interfaces="vlan20"), replace(an_advertisement(), gateways=(ip_interface("192.0.2.254/24"),))],
+    ids=["named", "with a gateway"],
+)
+def test_the_ips_of_a_service_vlan_come_out_there(advertisement):
+    config = a_config(advertisement)
+    found = layout(links=(UPLINK, UNNUMBERED), config=config)
+    assert link_for(found, "192.0.2.10") == "vlan20"
+    assert covers(found.unnumbered, ip_address("192.0.2.10"), config)
+    assert not layout().unnumbered
+
+
+def test_the_services_of_an_invalid_pool_keep_their_way_through_the_tunnel():
+    config = a_config(an_advertisement(pools="default bad"), broken=["bad"])
+    found = layout(a_service(address="203.0.113.7", allocated_from="bad"), config=config)
+    assert (link_for(found, "203.0.113.7"), link_for(found, "203.0.113.8")) == ("eth0", None)
+
+
+def test_the_mss_leaves_room_for_the_headers_of_each_family():
+    pools = (a_pool(), a_pool("six", "2001:db8:1::1", "2001:db8:1::1"))
+    found = layout(config=a_config(an_advertisement(pools="default six"), pools=pools))
+    *_, ipv4, ipv6 = rules.lower_mss(found, 1450).chains["lower-mss"]
+    assert ("192.0.2.0-192.0.2.255" in ipv4, ipv4[-4:], ipv6[-4:]) == (True, "1410", "1390")
+
+
+def test_delivery_ends_with_the_lease_and_drops_what_it_does_not_know():
+    (chain,) = rules.delivery(layout(), 7).chains.values()
+    assert [rule.endswith(" drop") for rule in chain] == [True, True, False, False, False, True]
+
+
+def test_an_earlier_pool_does_not_take_the_ips_in_another_links_subnet():
+    pools = (a_pool("first", "10.0.0.100", "10.0.0.109"), a_pool())
+    found = layout(config=a_config(an_advertisement(pools="first default"), pools=pools))
+    (chain,) = rules.delivery(found, 7).chains.values()
+    first_match = next(rule for rule in chain if "192.0.2.0-" in rule)
+    assert arrival_mac(SECOND.index).hex(":") in first_match
+
+
+def run_until(tests, start, end, *, has_tunnel=True):
+    """Let no node answer, and return the times of the attempts."""
+    times = []
+    while (now := max(tests.wake_at, start)) < end:
+        times += [now] * len(tests.take_due(now, lambda _: has_tunnel))
+    return times
+
+
+@pytest.mark.parametrize(
+    ("has_tunnel", "verdict", "per_minute"), [(True, TunnelVerdict.BLOCKED, 6), (False, TunnelVerdict.ABSENT, 1)]
+)
+def test_a_silent_member_is_given_up_after_five_seconds_and_then_asked_seldom(has_tunnel, verdict, per_minute):
+    tests = PeerTests()
+    tests.follow(["b"], ["b"], 0)
+    run_until(tests, 0, 4.5, has_tunnel=has_tunnel)
+    assert tests.having(TunnelVerdict.UNTESTED) == {"b"}
+    run_until(tests, 4.5, 5.5, has_tunnel=has_tunnel)
+    assert tests.having(verdict) == {"b"}
+    assert len(run_until(tests, 5.5, 65.5, has_tunnel=has_tunnel)) == per_minute
+    assert tests.answered("b", 66)
+    assert not tests.answered("b", 66)
+    assert tests.wake_at == 66 + PERIOD_S
+
+
+def test_a_node_that_is_off_keeps_its_verdict_and_is_asked_when_it_joins():
+    tests = PeerTests()
+    tests.follow(["b", "c"], [], 0)
+    tests.answered("b", 0)
+    run_until(tests, 0, 0.45)
+    assert not tests.is_settled
+    run_until(tests, 0.45, 0.55)
+    assert tests.is_settled
+    run_until(tests, 0.55, 3600)
+    assert (tests.having(TunnelVerdict.OPEN), tests.having(TunnelVerdict.UNTESTED)) == ({"b"}, {"c"})
+    tests.follow(["b", "c"], ["c"], 3600)
+    assert tests.take_due(3600, bool) == ["c"]
+
+
+def test_a_member_that_has_answered_gets_half_a_minute():
+    tests = PeerTests()
+    tests.follow(["b"], ["b"], 0)
+    tests.answered("b", 0)
+    run_until(tests, 0, PERIOD_S + 32.5)
+    assert tests.having(TunnelVerdict.OPEN)
+    run_until(tests, 0, PERIOD_S + 33.5)
+    assert tests.having(TunnelVerdict.BLOCKED)
+
+
+def test_many_nodes_are_asked_in_bursts_and_none_is_left_out():
+    tests = PeerTests()
+    nodes = [f"n{number}" for number in range(10 * BURST)]
+    tests.follow(nodes, nodes, 0)
+    bursts = [tests.take_due(tests.wake_at, bool) for _ in range(10)]
+    assert {len(burst) for burst in bursts} == {BURST}
+    assert set().union(*bursts) == set(nodes)
+
+
+@pytest.mark.parametrize(
+    ("state", "is_member", "reaches"),
+    [
+        (TunnelState(open_to=frozenset("b")), True, True),
+        (TunnelState(), True, False),
+        (TunnelState(), False, True),
+        (TunnelState(closed_to=frozenset("b")), False, False),
+    ],
+)
+def test_a_node_with_a_speaker_gets_packets_only_once_it_has_answered(state, is_member, reaches):
+    assert state.reaches("b", ["b"] * is_member) == reaches
+
+
+@pytest.mark.parametrize(
+    ("state", "other_has_tunnel", "expected"),
+    [
+        (TunnelState(), False, Steers.READY),
+        (TunnelState(), True, Steers.LOADING),
+        (TunnelState(open_to=frozenset("c")), True, Steers.READY),
+        (TunnelState(open_to=frozenset("b"), problem="cannot run nft"), True, Steers.LOADING),
+    ],
+)
+def test_a_node_offers_to_take_a_share_only_if_its_tunnel_is_not_in_doubt(state, other_has_tunnel, expected):
+    world = a_world()
+    health = {"b": NodeHealth(steering_facts=SteeringFacts(has_tunnel=other_has_tunnel))}
+    world = replace(world, cluster=replace(world.cluster, health=health))
+    assert published.steers(ForwardingPhase.ACTIVE, state, world) is expected
+    assert published.steers(ForwardingPhase.OFF, state, world) is Steers.NO
