@@ -1,5 +1,5 @@
-about: With direct server return, the rules of a node whose speaker is away pass TCP to the previous holder, even after the only
-  Pod has moved to that node.
+about: With direct server return, the only Pod moves to a node whose speaker is away. That node gets no IP until the speaker is
+  back.
 seed: 0
 layout:
   nodes: 3
