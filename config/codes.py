@@ -861,7 +861,7 @@ _ALL: Final = (
         "It rejects edits. It admits new resources unchecked, or with failurePolicy Fail rejects them too.",
         "Check that the ValidatingWebhookConfiguration exists and has a caBundle. If so, the Pod network, a NetworkPolicy or a "
         "firewall may keep the API server from port 9443 of the controller's Pod. "
-        "To edit meanwhile, see docs/how-to/webhooks.md#failure-policy.",
+        "To edit meanwhile, see docs/reference/webhooks.md#failure-policy.",
         Symptom.NONE,
     ),
     Code(
