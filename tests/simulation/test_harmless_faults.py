@@ -10,6 +10,7 @@ from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
 from speaker.decide.time_limits import ANSWER_S
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE
+from speaker.steering.forwarding.tunnel.peer_tests import FAST_S, FIRST_ATTEMPTS
 from tests.support.marks import LONG
 from tests.support.simulated_cluster.plan import FIRST, SECOND
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
@@ -341,6 +342,7 @@ def test_speakers_that_start_together_announce_each_ip_only_where_it_stays(absen
         for node in controls.nodes[absent:]:
             await controls.start_speaker(node)
             await asyncio.sleep(2)
+        await asyncio.sleep(FIRST_ATTEMPTS * FAST_S)  # Each has waited that long for a node without a tunnel.
         await asyncio.sleep(1.5 + CONFLICT_DETECTION_SCHEDULE.max_duration_s)  # No node has announced these IPs yet.
         assert owners.current.keys() == owners.home.keys()
         assert owners.homes_left() == {node.name for node in controls.nodes[:absent]}
