@@ -1,5 +1,4 @@
-about: A node's link fails one way soon after it has paused. Detection is slower then, and misses the limit by about half a second.
-fails_with: 'one-way link: layer 2 requests fail'
+about: A node's link fails one way soon after it has paused. Detection is slower then, and only just keeps the limit.
 sequential: true
 seed: 5373100
 layout:

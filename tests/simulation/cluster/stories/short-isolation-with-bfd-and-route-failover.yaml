@@ -1,8 +1,8 @@
-about: With route failover and BFD, a node is cut off for just longer than BFD's detection time. Requests fail for 4.5 s instead of
-  4.
+about: With route failover and BFD, a node is cut off for just longer than BFD's detection time. With this seed, requests fail for
+  more than 4 s.
 fails_with: 'dead link: BGP requests fail'
 sequential: true
-seed: 7200261
+seed: 4
 layout:
   nodes: 3
   recommended: true
