@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
@@ -48,12 +47,12 @@ async def until_answered_by(stage: Stage, address: str, sides: tuple[frozenset[s
     await until(look, f"{address} answered once on each of {sides}")
 
 
-async def until_idle_speakers_hold(lab: Lab, taps: int) -> None:
-    """Wait until each speaker is between two probes, with so many taps and no packet socket for IPv4 or IPv6."""
+async def until_idle_speakers_hold_no_socket(lab: Lab) -> None:
+    """Wait until each speaker is between two probes, with no tap and no packet socket for IPv4 or IPv6."""
     pids = lab.pids("speaker", "speaker")
     assert len(pids) == len(ALL)
     for pod, pid in pids.items():
-        await until(lambda pid=pid: in_packet_path(pid) == Counter(tap=taps), f"{pod} to hold only {taps} taps")
+        await until(lambda pid=pid: not in_packet_path(pid).total(), f"{pod} to close its sockets")
 
 
 async def owners(stage: Stage) -> dict[str, str]:

@@ -11,24 +11,13 @@ from lab.harness.stage import NAMESPACE, Stage
 from lab.observation import daemons
 from lab.waiting import until, wait_for
 from tests.e2e.doctor import configured, doctor
-from tests.e2e.owners import ALL, answering, owners, split, until_answered_by, until_idle_speakers_hold
+from tests.e2e.owners import ALL, answering, owners, split, until_answered_by
 from tests.e2e.stages import a_stage
 from tests.support.labs import Lab
 from tests.support.networks.hosts import ip
 from tests.support.networks.service_network import NIC, service_network
 
 pytestmark = [pytest.mark.needs("root", "nginx", "nft")]
-
-
-async def test_an_idle_speaker_keeps_no_socket_in_the_packet_path(lab: Lab) -> None:
-    async def probes_pass() -> bool:
-        speakers = [status for status in await daemons.statuses(lab.paths) if status["component"] == "speaker"]
-        passing = [status for status in speakers if any(path["passes"] for path in status["probes"].get("paths", ()))]
-        return len(passing) == len(ALL)
-
-    async with a_stage(lab, "idle"):
-        await until(probes_pass, "each speaker's probes to pass")
-        await until_idle_speakers_hold(lab, taps=0)
 
 
 async def test_speaker_restarted_with_tcp_blocked_takes_only_unowned_ips(lab: Lab) -> None:

@@ -25,7 +25,7 @@ from lab.waiting import until
 from speaker.fast_failover.marker import CONDITION_REASON
 from speaker.health.forwarding_check.prober import PERIOD_S
 from tests.e2e.doctor import checks
-from tests.e2e.owners import until_idle_speakers_hold
+from tests.e2e.owners import until_idle_speakers_hold_no_socket
 from tests.support.labs import Lab, running_lab
 from tests.support.marks import core, system
 
@@ -89,9 +89,9 @@ async def test_the_ingress_nginx_service_gets_an_ip_that_serves_an_ingress(stage
 
 
 @system
-async def test_an_idle_speaker_keeps_one_tap_in_the_packet_path(lab: Lab, stage: Stage) -> None:
+async def test_an_idle_speaker_keeps_no_socket_in_the_packet_path(lab: Lab, stage: Stage) -> None:
     await serve(lab, stage, "idle")
-    await until_idle_speakers_hold(lab, taps=1)
+    await until_idle_speakers_hold_no_socket(lab)
 
 
 @system

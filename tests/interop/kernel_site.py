@@ -23,14 +23,19 @@ import pytest
 
 from config.model import IPAddress
 from metallb_py.kernel.host import NftTable
-from metallb_py.kernel.netfilter import conntrack
+from metallb_py.kernel.netfilter import conntrack, ruleset
 from metallb_py.kernel.netfilter.ruleset import Kind
 from metallb_py.kernel.netfilter.table import Table
+from metallb_py.kernel.netlink import vxlan
 from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.steering import guard_rules
+from speaker.steering.forwarding.model.tunnel import DEVICE
+from speaker.steering.forwarding.model.tunnel import PORT as TUNNEL_PORT
+from speaker.steering.forwarding.tunnel import rules
+from speaker.steering.forwarding.tunnel.layout import Layout as TunnelLayout
 from tests.interop.steered import FAMILY, inside, name, nft, run
 from tests.support.networks.hosts import namespaces
-from tests.support.simulated_cluster import netfilter, plan
+from tests.support.simulated_cluster import netfilter, plan, tunnel
 from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import FIRST
 from tests.support.simulated_cluster.scripts.controls import Controls
@@ -91,6 +96,7 @@ class KernelSite:
         self._stack = stack
         patch.setattr(asyncio, "create_subprocess_exec", self._execute)
         patch.setattr("speaker.steering.forwarding.rules.connection_sets.LINGER_MS", 10)  # The kernel's clock is not virtual.
+        patch.setattr(tunnel, "Device", _NodeTunnel)
         stack.enter_context(namespaces(*map(name, (*self.nodes, "client"))))
         self._build_client()
         for node in controls.nodes:
@@ -212,6 +218,25 @@ class _NodeTable(Table):
 
     def _bind(self) -> socket.socket:
         return _in_kernel(self._node, super()._bind)
+
+
+class _NodeTunnel(tunnel.Device):
+    """The model answers the speakers' tests, and a real tunnel carries the clients' packets."""
+
+    async def configure(self, layout: TunnelLayout) -> int:
+        await super().configure(layout)
+        node = _this_node()
+
+        def set_up() -> int:
+            index = vxlan.ensure_device(DEVICE, TUNNEL_PORT, layout.version)
+            vxlan.set_filters(index, {link.index for _, link in layout.arrivals}, untag=False)
+            vxlan.set_up(index)
+            vxlan.set_peers(index, layout.peers)
+            script = ruleset.script(rules.DELIVERY, ruleset.Outline(), rules.delivery(layout, index))
+            nft(node, f"add table {rules.DELIVERY}\nflush table {rules.DELIVERY}\n{script}")
+            return index
+
+        return _in_kernel(node, set_up)
 
 
 def _this_node() -> str:
