@@ -255,9 +255,9 @@ async def test_sigterm_hands_over_within_its_bound_and_ends(pair: Stage) -> None
     owner.process.send_signal(signal.SIGTERM)
     assert await owner.process.wait() == 0
     await until(lambda: heir.said("first_garp_sent", address=VIP), "the other announces")
-    (released,) = owner.said("address_handed_over", address=VIP)
-    assert (released["to"], released["cause"]) == (heir.node, "successorSilent")
-    assert heir.said("first_garp_sent", address=VIP)[0]["mono"] < released["mono"], "the heir came first"
+    assert not owner.said("address_handed_over", address=VIP), "it has answered until its end"
+    (closed,) = owner.said("interface_closed")
+    assert heir.said("first_garp_sent", address=VIP)[0]["mono"] < closed["mono"], "the heir came first"
     assert heir.said("member_left", node=owner.node)
     assert not heir.said("member_dead")
 
