@@ -245,7 +245,7 @@ def test_a_hand_written_service_is_known_by_its_selector(site, app, is_client):
 
 @pytest.mark.parametrize("path", ["docs/examples/traefik.yaml", "manifests/ingress-nginx/20-controller.yaml"])
 def test_the_ingress_controllers_of_the_manual_need_no_annotation(path):
-    documents = yaml.safe_load_all((Path(__file__).parents[4] / path).read_text(encoding="utf-8"))
+    documents = yaml.safe_load_all((Path(__file__).parents[5] / path).read_text(encoding="utf-8"))
     (service,) = (document for document in documents if document["kind"] == "Service")
     assert pod_clients.is_ingress_controller(cache_transform.SERVICES.from_mapping(service))
 
