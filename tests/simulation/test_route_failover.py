@@ -325,8 +325,7 @@ def test_a_pause_changes_no_route_while_a_node_that_advertises_does_not_forward(
         await asyncio.sleep(30)
         assert speaker_on(site.node("n2")).report().direct_server_return.shares
         site.world.spawn(site.stage.play(story.Pause(node="n1", seconds=1.5)))
-        await asyncio.sleep(1.4)
-        assert "n1" in speaker_on(site.node("n2")).membership.memberlist.peers.deaths()
+        assert speaker_on(site.node("n2")).membership.memberlist.patient
         assert await site.next_hops_during(10) == {"n1 n2 n3"}
 
     simulate(script)
