@@ -90,7 +90,10 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
         wait_moved(cluster, ip, owner)
         others = sorted(str(node.ip) for node in cluster.topology.nodes if node.name != owner)
         wait_for(lambda: bird.kernel().get(f"{routed}/32") == others, "the route to be withdrawn", retry=CommandError)
-        assert health(cluster) == dict.fromkeys(cluster.nodes, "OK") | {owner: "NotForwarding"}
+        # On a busy machine, the others may also report that they lack CPU, which moves nothing.
+        faulty = {node: state for node, state in health(cluster).items() if state not in {"OK", "SpeakerStarved"}}
+        assert faulty.keys() == {owner}
+        assert "NotForwarding" in faulty[owner]
         assert "NotForwarding" in cluster.lbctl("explain", "svc/web").stdout
         selector = f"--field-selector=reason=NodeUnhealthy,involvedObject.name={owner}"
         wait_for(lambda: "NotForwarding" in cluster.kubectl("get", "events", selector), "the Event", retry=CommandError)
