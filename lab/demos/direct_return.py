@@ -76,7 +76,7 @@ async def show_maintenance(fabric: BgpStage, reporter: Reporter) -> None:
         reporter.print(f"The client opens {CONNECTIONS} connections to {address} and keeps them. Answers: {answers}")
         for action, in_service in (("start", others), ("stop", stage.nodes)):
             reporter.print(f"$ lbctl maintenance {action} {node}")
-            output = stage.lbctl("maintenance", action, node)
+            output = stage.lbctl("maintenance", action, node, check=True).stdout
             # The other lines need the speakers' status, which the lab's API server cannot get.
             reporter.print(output.splitlines()[0])
             await _until_routed_and_shared(fabric, address, in_service)

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import json
 import os
+import subprocess
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -36,9 +37,9 @@ class Site(Handle):
         """Run an iproute2 command on a machine or the switch."""
         self.execute(machine, "ip", *arguments.split(), check=True)
 
-    def lbctl(self, *words: str) -> str:
-        """Return the output of lbctl on the administrator's workstation; raise CommandError if it fails."""
-        return self.user.execute(["lbctl", *words], check=True).stdout
+    def lbctl(self, *arguments: str | Path, check: bool = False) -> subprocess.CompletedProcess[str]:
+        """Run lbctl as on a workstation, which reaches nothing but the API server."""
+        return self.user.execute(["lbctl", *arguments], check=check)
 
     def configure(self, documents: Sequence[Mapping[str, Any]]) -> None:
         """Apply pools and the like, as soon as the controller's webhook accepts them."""

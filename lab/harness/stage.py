@@ -60,12 +60,12 @@ class Stage(Site):
     async def set(cls, paths: Paths) -> AsyncIterator[Self]:
         """Yield the running lab with the basic install, a pool if there is none, and a web server per node."""
         async with cls.opened(paths) as stage:
-            await stage.install()
+            await stage.install_basic()
             await stage.add_pool()
             await stage.add_web_servers()
             yield stage
 
-    async def install(self) -> None:
+    async def install_basic(self) -> None:
         """Apply the basic install, and wait until the controller and a speaker on every node are ready."""
         crds, base = MANIFESTS
         if not self.user.items(_OUR_CRDS):  # Applying them again would take the API server seconds.

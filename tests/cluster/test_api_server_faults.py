@@ -43,7 +43,7 @@ def restarts(cluster: Cluster) -> dict[str, int]:
 
 def test_a_new_service_answers_after_etcd_was_restored(cluster: Cluster) -> None:
     data, snapshot = (cluster.hosts[CONTROL_PLANE].disk / name for name in ("etcd", "snapshot"))
-    etcd, api_server = (cluster.service(CONTROL_PLANE, name) for name in ("etcd", "kube-apiserver"))
+    etcd, api_server = (cluster.component(CONTROL_PLANE, name) for name in ("etcd", "kube-apiserver"))
     web, before = cluster.external_ip("web"), restarts(cluster)
     etcd.pause()
     shutil.copytree(data, snapshot)
@@ -64,8 +64,8 @@ def test_a_new_service_answers_after_etcd_was_restored(cluster: Cluster) -> None
     wait_for(lambda: cluster.kubectl("get", "--raw=/readyz"), "the API server", retry=CommandError)
     ready = time.monotonic()
     # The Kubernetes manual asks for a restart of its own components.
-    components = [cluster.service(CONTROL_PLANE, name) for name in ("kube-controller-manager", "kube-scheduler")]
-    components += [cluster.service(node, name) for node in cluster.nodes for name in ("kubelet", "kube-proxy")]
+    components = [cluster.component(CONTROL_PLANE, name) for name in ("kube-controller-manager", "kube-scheduler")]
+    components += [cluster.component(node, name) for node in cluster.nodes for name in ("kubelet", "kube-proxy")]
     for one in components:
         one.stop()
     for one in components:
@@ -105,6 +105,6 @@ def second_api_server(cluster: Cluster) -> Iterator[None]:
 def test_a_new_service_answers_while_the_api_server_of_all_watches_is_frozen(cluster: Cluster) -> None:
     before = restarts(cluster)
     with second_api_server(cluster):
-        cluster.service(CONTROL_PLANE, "kube-apiserver").pause()
+        cluster.component(CONTROL_PLANE, "kube-apiserver").pause()
         expose_and_reach(cluster, "the API server froze", time.monotonic())
         assert restarts(cluster) == before

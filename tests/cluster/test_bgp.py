@@ -43,7 +43,7 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
     # As systemd does, unless the kubelet's graceful node shutdown is configured: Kubernetes gets no notice.
     processes = [cluster.speakers()["n2"], *with_descendants(cluster.speakers("bgp")["n2"])]
     address = str(cluster.topology.node("n2").ip)
-    cluster.service("n2", "kubelet").stop()
+    cluster.component("n2", "kubelet").stop()
     began = time.monotonic()
     for pid in processes:
         os.kill(pid, signal.SIGTERM)

@@ -116,7 +116,7 @@ def test_a_local_ip_returns_to_a_node_only_when_its_kube_proxy_serves_the_pod(cl
     ip = expose(cluster, "local", externalTrafficPolicy="Local")
     first = owner(cluster, ip)
     (pod,) = cluster.kubectl("get", "pods", "-l", "app=web", f"--field-selector=spec.nodeName={first}", "-o", "name").split()
-    kubelet, proxy = cluster.service(first, "kubelet"), cluster.service(first, "kube-proxy")
+    kubelet, proxy = cluster.component(first, "kubelet"), cluster.component(first, "kube-proxy")
     health = f"http://{cluster.topology.machine(first).ip}:{cluster.get('service/local')['spec']['healthCheckNodePort']}/"
     kubelet.pause()
     not_ready = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}

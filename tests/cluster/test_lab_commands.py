@@ -12,7 +12,7 @@ from tests.support.marks import long
 
 @long
 def test_kube_proxy_can_be_paused_and_stopped(cluster: Cluster) -> None:
-    proxy, address = cluster.service("n1", "kube-proxy"), cluster.topology.node("n1").ip
+    proxy, address = cluster.component("n1", "kube-proxy"), cluster.topology.node("n1").ip
 
     def healthy() -> bool:
         return bool(cluster.run("client", "curl", "-sf", "--max-time", "1", f"http://{address}:10256/healthz", check=False))

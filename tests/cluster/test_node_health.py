@@ -105,7 +105,7 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
 def test_ips_leave_a_node_whose_rules_were_flushed_and_stay_away_until_they_are_back(cluster: Cluster) -> None:
     owner = owner_of(cluster, ip := cluster.external_ip("web"))
     create_service(cluster, "second", "default")
-    cluster.service(owner, "kube-proxy").stop()
+    cluster.component(owner, "kube-proxy").stop()
     try:
         cluster.run(owner, "sh", "-c", "iptables -t nat -F; nft delete table ip kube-proxy", check=False)
         wait_moved(cluster, ip, owner)
@@ -117,7 +117,7 @@ def test_ips_leave_a_node_whose_rules_were_flushed_and_stay_away_until_they_are_
         wait_for(lambda: others.items() <= health(cluster).items(), "the new observer's probes")
         assert "NotForwarding" in health(cluster)[owner]
     finally:
-        cluster.service(owner, "kube-proxy").start()
+        cluster.component(owner, "kube-proxy").start()
     assert owner_of(cluster, ip) == owner
 
 

@@ -60,7 +60,7 @@ def cluster(tmp_path_factory):
 def reboot_server(bed):
     """Return when the API server starts."""
     cluster = bed.cluster
-    with cluster.service(SERVER, "kube-apiserver").disabled():
+    with cluster.component(SERVER, "kube-apiserver").disabled():
         with cluster.hosts[SERVER].own_uptime(), events.power_off(bed, SERVER):
             time.sleep(OFF_S)
         time.sleep(API_SERVER_LATE_S)

@@ -89,7 +89,7 @@ def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_befor
 
         held.open(10)
         cluster.heal()
-        proxy = cluster.service(victim, "kube-proxy")
+        proxy = cluster.component(victim, "kube-proxy")
         wait_for(proxy.pid, "the node to boot")
         proxy.stop()
         wait_for(lambda: cluster.execute(victim, *CURL, "http://127.0.0.1:17472/healthz").returncode == 0, "the speaker")
@@ -247,7 +247,7 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluste
     until_moved = f"until ip neighbour show {ip} | grep -qE '{other_macs}'; do sleep 0.05; done"
     with unbroken_connections(cluster, ip), connections(cluster, ip) as held:
         if kind == "speaker":
-            cluster.service(first, "kubelet").pause()
+            cluster.component(first, "kubelet").pause()
             cluster.kill_container(first, "speaker")
         else:
             cluster.inject(faults.Loss(100, first) if kind == "silence" else faults.LinkDown(first))
@@ -255,7 +255,7 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluste
         cluster.run("client", "timeout", "60", "sh", "-c", until_moved)
         (interim,) = held.open(5)
         cluster.heal()
-        cluster.service(first, "kubelet").resume()
+        cluster.component(first, "kubelet").resume()
         assert owner(cluster, ip, other_than=interim) == first
         wait_until_all_succeed(cluster, ip)
         assert not held.broken()

@@ -251,7 +251,7 @@ async def network(lab: Lab) -> AsyncIterator[Network]:
     """Set everything up, and leave only the product and the web servers behind."""
     async with AsyncExitStack() as undo:
         stage = await undo.enter_async_context(Stage.opened(lab.paths))
-        await stage.install()
+        await stage.install_basic()
         await stage.add_web_servers()
         for node in UNNUMBERED:
             far = f"to-{node}"

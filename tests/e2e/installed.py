@@ -37,7 +37,7 @@ def install(lab: Lab) -> None:
 
     async def installed() -> None:
         async with Stage.opened(lab.paths) as stage:
-            await stage.install()
+            await stage.install_basic()
 
     asyncio.run(installed())
 

@@ -120,7 +120,7 @@ def product(lab: Lab) -> Lab:
 
     async def prepare() -> None:
         async with Stage.opened(lab.paths) as stage:
-            await stage.install()
+            await stage.install_basic()
             await stage.add_web_servers()
 
     asyncio.run(prepare())

@@ -24,7 +24,7 @@ def lab():
 
 async def test_a_booted_node_advertises_backup_routes(lab):
     async with Stage.opened(lab.paths) as stage:
-        await stage.install()
+        await stage.install_basic()
         stage.user.run("set", "env", "daemonset/speaker", "--namespace", SYSTEM, "METALLB_PREEMPT_DELAY=3600")
         await asyncio.to_thread(events.replace_all_speakers, stage)
         await stage.add_web_servers()

@@ -83,11 +83,11 @@ class EcmpSite(Site):
     # Actions
 
     def start_maintenance(self) -> None:
-        self.lbctl("maintenance", "start", VICTIM, "--timeout=180")
+        self.lbctl("maintenance", "start", VICTIM, "--timeout=180", check=True)
         self.wait_for_routes(OTHERS)
 
     def stop_maintenance(self) -> None:
-        self.lbctl("maintenance", "stop", VICTIM)
+        self.lbctl("maintenance", "stop", VICTIM, check=True)
         self.wait_for_routes(ALL)
 
     def replace_speaker(self) -> None:

@@ -89,16 +89,16 @@ def pause(site: EverydaySite) -> None:
 def _start_maintenance(site: EverydaySite, node: str) -> None:
     """Take the steps of docs/how-to/maintenance.md."""
     with site.during(Event.DRAIN):
-        site.lbctl("maintenance", "start", node)
+        site.lbctl("maintenance", "start", node, check=True)
     with site.during(Event.DRAIN):
         site.user.run("drain", node, "--ignore-daemonsets", "--delete-emptydir-data")
-        site.lbctl("maintenance", "start", node)
+        site.lbctl("maintenance", "start", node, check=True)
 
 
 def _stop_maintenance(site: EverydaySite, node: str) -> None:
     with site.during(Event.RETURN):
         site.user.run("uncordon", node)
-        site.lbctl("maintenance", "stop", node)
+        site.lbctl("maintenance", "stop", node, check=True)
         site.wait_until_settled()
 
 

@@ -78,7 +78,7 @@ def _slow_proxy(bed: Testbed) -> None:
     They serve throughout.
     """
     cluster = bed.cluster
-    kubelet = cluster.service(bed.victim, "kubelet")
+    kubelet = cluster.component(bed.victim, "kubelet")
     chosen = ("--selector=app in (web, ingress)", f"--field-selector=spec.nodeName={bed.victim}")
     pods = cluster.kubectl("get", "pods", "--output=name", *chosen).split()
     not_ready = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
