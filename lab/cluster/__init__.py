@@ -4,6 +4,6 @@ supervisor.py runs in the background and boots one host (host.py, init.sh) per n
 nodes run it. components.py configures the programs that binaries.py downloads. Pods run in one of two ways:
 
 * as plain processes (process_nodes.py), for `python -m lab up`, which calls launch.py;
-* in containerd under a real kubelet, for `make cluster`, which runs __main__.py. That needs a checkout, from which images.py
-  builds the image.
+* in containerd under a real kubelet, for `make cluster`, whose __main__.py calls with_containers.py. That needs a checkout,
+  from which images.py builds the image.
 """

@@ -1,4 +1,4 @@
-# Cluster.deploy_dns(): CoreDNS on every node, at the address that the kubelets give their Pods.
+# with_containers.deploy_dns(): CoreDNS on every node, at the address that the kubelets give their Pods.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: coredns, namespace: kube-system}

@@ -14,7 +14,7 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from lab.cluster.binaries import KUBERNETES, OLDEST_KUBERNETES
-from lab.cluster.handle import PROXY_MODES
+from lab.cluster.with_containers import PROXY_MODES
 
 REPORTS = Path("build/versions")
 COLUMNS = ("Kubernetes", "kube-proxy", "passed", "failed", "skipped")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from lab.clients.kubectl import CommandError
-from lab.cluster import handle
+from lab.cluster import with_containers
 from lab.cluster.handle import NAMESPACE, Cluster
 from lab.faults.model import Kill
 from lab.harness import events, testbed
@@ -38,7 +38,7 @@ def test_a_speaker_that_starts_before_the_cni_takes_no_ip_until_its_node_is_read
 @pytest.mark.bridge_network("the node changes its IP, and with one node, no packet would cross a real CNI")
 def test_a_single_node_announces_after_each_of_ten_boots_with_another_address(tmp_path: Path) -> None:
     """After some boots the kubelet starts the speaker with the Pod IP from before. Here it does after every one."""
-    with skip_if_missing(), handle.running(tmp_path, nodes=1) as cluster:
+    with skip_if_missing(), with_containers.running(tmp_path, nodes=1) as cluster:
         node = cluster.topology.node("n1")
         testbed.install(cluster, *BASIC)
         cluster.kubectl("set", "env", "ds/speaker", "-n", NAMESPACE, "-c", "speaker", f"METALLB_ML_BIND_ADDR={node.ip}")

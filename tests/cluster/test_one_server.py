@@ -15,7 +15,7 @@ from ipaddress import ip_address
 import pytest
 
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster import binaries, handle, images, stacked
+from lab.cluster import binaries, images, stacked, with_containers
 from lab.harness import events, two_tiers, workloads
 from lab.harness.client import clean_for_s
 from lab.harness.site import apply_manifests
@@ -47,7 +47,9 @@ def cluster(tmp_path_factory):
     state = tmp_path_factory.mktemp("one-server")
     with skip_if_missing():
         binaries.traefik()
-        cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, one_server=True, owner=os.getpid(), cni=CNI)
+        cluster = with_containers.up(
+            state, version=KUBERNETES, proxy_mode=PROXY_MODE, one_server=True, owner=os.getpid(), cni=CNI
+        )
     try:
         apply_manifests(cluster)
         layer2 = (address_pool("default"), custom_resource("L2Advertisement", "default"))

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster import binaries, handle, stacked
+from lab.cluster import binaries, stacked, with_containers
 from lab.faults import model as faults
 from lab.harness.client import clean_for_s
 from lab.harness.site import apply_manifests
@@ -31,7 +31,7 @@ def bed(tmp_path_factory):
     state = tmp_path_factory.mktemp("stacked")
     with skip_if_missing():
         binaries.traefik()
-        cluster = handle.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, stacked=True, owner=os.getpid(), cni=CNI)
+        cluster = with_containers.up(state, version=KUBERNETES, proxy_mode=PROXY_MODE, stacked=True, owner=os.getpid(), cni=CNI)
     try:
         apply_manifests(cluster)
         cluster.deploy_ingress()

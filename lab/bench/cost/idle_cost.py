@@ -23,7 +23,8 @@ from lab.bench.support.host_load import HostLoad
 from lab.bench.support.installs import COMPONENT, METALLB, Install, add_checkouts_option, installs_of
 from lab.bench.support.pod_memory import pod_sizes
 from lab.cluster import downloads
-from lab.cluster.handle import NAMESPACE, Cluster, running
+from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.with_containers import running
 from lab.harness import testbed
 from lab.harness.site import apply_manifests
 from lab.observation.process_stats import CpuMeter

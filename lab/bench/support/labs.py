@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from lab.bench.support import products
-from lab.cluster.handle import PROXY_MODES, Cluster, running
+from lab.cluster.handle import Cluster
+from lab.cluster.with_containers import PROXY_MODES, running
 from lab.harness.site import new_lab
 from lab.paths import REPO_ROOT, Paths
 from lab.supervision import lifecycle

@@ -36,7 +36,7 @@ LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "one-server-one-agent": {"one_server": True, "nodes": 2},
     "routed": {},
 }
-"""The options for lab.cluster.handle.up(). The layout `routed` gets the testbed of routed.py."""
+"""The options for lab.cluster.with_containers.up(). The layout `routed` gets the testbed of routed.py."""
 EACH_NODE: Final = ("l2-cluster", "l2-elsewhere", "l2-third")
 EACH_SERVICE_NIC: Final = ("nic-cluster", "nic-elsewhere", "nic-third")
 BGP: Final = ("bgp-local", "bgp-cluster")
