@@ -61,7 +61,7 @@ def up(
         flags.append("--one-server")
     lifecycle.start_supervisor(paths, "lab.cluster", flags)
     try:
-        cluster = Cluster(state)
+        cluster = Cluster(paths)
         if cni is not Cni.BRIDGE:
             _assign_pod_cidrs(cluster)
         cluster.wait_nodes()

@@ -2,23 +2,24 @@
 
 It measures, and judges nothing: each user has its own oracle.
 
-    site = Site(paths)
-    apply_manifests(site)
-    site.wait_for_pods(SYSTEM)
+    cluster = Cluster(paths)
+    apply_manifests(cluster)
+    cluster.wait_for_pods(SYSTEM)
     ...
     web = Target("web", ("192.168.20.70",))
-    with Client(site.topology) as client:
+    with Client(cluster.topology) as client:
         client.start(web, every_s=0.05, limit_s=1)
         client.keep_open([web]).confirm()
-        with events.reboot(site, "n1") as began_at:
+        with events.reboot(cluster, "n1") as began_at:
             time.sleep(10)
         client.wait_until_steady()
         print(client.losses("web", since=began_at))
 
-The site:
+The lab:
 
-* site.py: `Site` is a running lab of either kind, with the usual waits. Derive from it for a set of Services of your own.
-* stage.py: `Stage` is a site for asynchronous code, with web servers and a client. bgp_stage.py adds routers.
+* `Cluster` of lab.cluster.handle is a running lab of either kind, with the usual waits. Derive from it for a set of Services
+  of your own. site.py puts metallb-py and Services into it.
+* stage.py: `Stage` is a `Cluster` for asynchronous code, with web servers and a client. bgp_stage.py adds routers.
 * testbed.py: `Testbed` is a site with containers, and with a Service for each path that traffic can take.
 
 The events:

@@ -14,7 +14,7 @@ from typing import Any, Final, Self, TypeVar
 
 import msgspec
 
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.harness import traffic
 from lab.harness.connections import Connections
 from lab.harness.traffic import Attempt, Neighbour, Target
@@ -228,7 +228,7 @@ class Client:
 
 
 @contextmanager
-def requests_to(lab: Handle, ip: str, *, rate: float = 20, timeout_s: float = 1) -> Iterator[list[Attempt]]:
+def requests_to(lab: Cluster, ip: str, *, rate: float = 20, timeout_s: float = 1) -> Iterator[list[Attempt]]:
     """Open `rate` HTTP connections a second within the context; yield a list that grows as they end."""
     with Client(lab.topology) as client:
         client.start(ip, every_s=1 / rate, limit_s=timeout_s)

@@ -23,7 +23,7 @@ from typing import Any, Final, Literal
 from config.model import EXCLUDE_LABEL
 from config.rules import MAINTENANCE
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.cluster.host import Service
 from lab.faults.model import Delay, Kill, LinkDown, Loss, OneWay, Partition, UplinkLoss
 from lab.harness import overlap
@@ -81,14 +81,14 @@ def name_of(kind: type) -> str:
 # Workloads.
 
 
-def update(lab: Handle, workload: str, node: str = "", *, namespace: str = "default") -> None:
+def update(lab: Cluster, workload: str, node: str = "", *, namespace: str = "default") -> None:
     """Start a rolling update of a Deployment or DaemonSet. The new Pods prefer `node`."""
     deployments = [deployment["metadata"]["name"] for deployment in lab.user.list("Deployment", namespace=namespace)]
     kind = "Deployment" if workload in deployments else "DaemonSet"
     lab.user.patch(kind, workload, {"spec": {"template": new_revision(node)}}, namespace=namespace)
 
 
-def crash_pod(lab: Handle, workload: str, node: str) -> None:
+def crash_pod(lab: Cluster, workload: str, node: str) -> None:
     """Kill the containers of a workload's Pods on a node. They restart."""
     for pod in lab.pods(f"{workload}-"):
         if pod["node"] == node:
@@ -96,7 +96,7 @@ def crash_pod(lab: Handle, workload: str, node: str) -> None:
                 send(pid, signal.SIGKILL)
 
 
-def toggle_web_pod(lab: Handle, node: str) -> None:
+def toggle_web_pod(lab: Cluster, node: str) -> None:
     """Give a node the WEB_LABEL, or take it away unless no other node has it."""
     with _editing:
         labelled = [found["metadata"]["name"] for found in lab.user.list("Node", query=f"labelSelector={WEB_LABEL}")]
@@ -110,19 +110,19 @@ def toggle_web_pod(lab: Handle, node: str) -> None:
 # late.
 
 
-def replace_speaker(lab: Handle, node: str, seconds: float = 0) -> float:
+def replace_speaker(lab: Cluster, node: str, seconds: float = 0) -> float:
     """Delete a speaker's Pod."""
     return _restart(
         lab, node, seconds, lambda pod: lab.user.delete("Pod", pod["name"], namespace=SYSTEM), held=["speaker", "bgp"]
     )
 
 
-def kill_speaker(lab: Handle, node: str, seconds: float = 0) -> float:
+def kill_speaker(lab: Cluster, node: str, seconds: float = 0) -> float:
     """Send SIGKILL to a speaker. ExaBGP's container stays."""
     return _restart(lab, node, seconds, lambda pod: send(pod["pids"]["speaker"], signal.SIGKILL))
 
 
-def stop_speaker(lab: Handle, node: str, seconds: float = 0, *, grace_s: float = TIMEOUT_S) -> float:
+def stop_speaker(lab: Cluster, node: str, seconds: float = 0, *, grace_s: float = TIMEOUT_S) -> float:
     """Send SIGTERM to a speaker although its Pod stays, as after a failed liveness probe, and SIGKILL after `grace_s`."""
 
     def stop(pod: dict[str, Any]) -> None:
@@ -137,7 +137,7 @@ def stop_speaker(lab: Handle, node: str, seconds: float = 0, *, grace_s: float =
 
 
 def _restart(
-    lab: Handle, node: str, seconds: float, end: Callable[[dict[str, Any]], None], held: Sequence[str] = ("speaker",)
+    lab: Cluster, node: str, seconds: float, end: Callable[[dict[str, Any]], None], held: Sequence[str] = ("speaker",)
 ) -> float:
     pod = _speaker_pod(lab, node)
     pid = pod["pids"]["speaker"]
@@ -153,7 +153,7 @@ def _restart(
     return began_at
 
 
-def _speaker_pod(lab: Handle, node: str) -> dict[str, Any]:
+def _speaker_pod(lab: Cluster, node: str) -> dict[str, Any]:
     _require_power(lab, node)
     for pod in lab.pods("speaker-"):
         if pod["node"] == node and "speaker" in pod["pids"] and not pod["terminating"]:
@@ -161,18 +161,18 @@ def _speaker_pod(lab: Handle, node: str) -> dict[str, Any]:
     raise NotPlayableError(f"no speaker runs on {node}")
 
 
-def _kept_from_starting(lab: Handle, node: str, container: str) -> Lasting:
+def _kept_from_starting(lab: Cluster, node: str, container: str) -> Lasting:
     if lab.containers:
         raise LabError("only a lab without containers can delay the start of a container")
     return Service(lab.hosts[node], container).disabled()
 
 
-def roll_out_speakers(lab: Handle) -> None:
+def roll_out_speakers(lab: Cluster) -> None:
     """Start to replace all speakers, one at a time."""
     update(lab, "speaker", namespace=SYSTEM)
 
 
-def replace_all_speakers(lab: Handle) -> None:
+def replace_all_speakers(lab: Cluster) -> None:
     """Replace all speakers at once, so that neither kubelets nor peers remember anything.
 
     Return when the new ones are ready.
@@ -187,13 +187,13 @@ def replace_all_speakers(lab: Handle) -> None:
     wait_for(are_replaced, "new speaker Pods", timeout_s=4 * TIMEOUT_S, retry=CommandError)
 
 
-def stall_speaker(lab: Handle, node: str) -> Lasting:
+def stall_speaker(lab: Cluster, node: str) -> Lasting:
     """A speaker's process does not run. The kernel, ExaBGP and BFD do."""
     return overlap.stopped(lab, node, _speaker_pod(lab, node)["pids"]["speaker"])
 
 
 @contextmanager
-def starve_speaker(lab: Handle, node: str, stall_s: float) -> Iterator[None]:
+def starve_speaker(lab: Cluster, node: str, stall_s: float) -> Iterator[None]:
     """A speaker runs for a tenth of the time, between stalls. The moments vary, so that several do not stay in step."""
     pid = _speaker_pod(lab, node)["pids"]["speaker"]
     over = threading.Event()
@@ -217,7 +217,7 @@ def starve_speaker(lab: Handle, node: str, stall_s: float) -> Iterator[None]:
 
 
 @contextmanager
-def maintain(lab: Handle, node: str, *, drain: bool = False) -> Iterator[None]:
+def maintain(lab: Cluster, node: str, *, drain: bool = False) -> Iterator[None]:
     """A node has the label and the annotation of `lbctl maintenance start`. With `drain`, it is drained two seconds later."""
 
     def marks(value: str | None) -> dict[str, Any]:
@@ -230,7 +230,7 @@ def maintain(lab: Handle, node: str, *, drain: bool = False) -> Iterator[None]:
         yield
 
 
-def exclude(lab: Handle, node: str) -> Lasting:
+def exclude(lab: Cluster, node: str) -> Lasting:
     """A node has only the label that excludes it from load balancing, which MetalLB respects too."""
     return patched(
         lab, "Node", node, {"metadata": {"labels": {EXCLUDE_LABEL: ""}}}, {"metadata": {"labels": {EXCLUDE_LABEL: None}}}
@@ -238,7 +238,7 @@ def exclude(lab: Handle, node: str) -> Lasting:
 
 
 @contextmanager
-def drain_node(lab: Handle, node: str, *, only: str = "") -> Iterator[None]:
+def drain_node(lab: Cluster, node: str, *, only: str = "") -> Iterator[None]:
     """A node is cordoned, and its Pods are deleted except for those of DaemonSets. `only` is a label selector."""
     with patched(lab, "Node", node, {"spec": {"unschedulable": True}}, {"spec": {"unschedulable": None}}):
         for pod in lab.user.list("Pod", query=f"fieldSelector=spec.nodeName={node}&labelSelector={only}"):
@@ -249,7 +249,7 @@ def drain_node(lab: Handle, node: str, *, only: str = "") -> Iterator[None]:
 
 
 @contextmanager
-def pause(lab: Handle, node: str) -> Iterator[float]:
+def pause(lab: Cluster, node: str) -> Iterator[float]:
     """A node runs nothing and answers nothing, like a virtual machine in a live migration. Yield since when it is silent."""
     _require_power(lab, node)
     with alone(lab, f"a pause of {node}"), overlap.frozen(lab, node), fault(lab, UplinkLoss(100, (node,))) as silent_since:
@@ -257,7 +257,7 @@ def pause(lab: Handle, node: str) -> Iterator[float]:
 
 
 @contextmanager
-def reboot(lab: Handle, node: str, *, gracefully: bool = False, kube_proxy_late_s: float = 0) -> Iterator[float]:
+def reboot(lab: Cluster, node: str, *, gracefully: bool = False, kube_proxy_late_s: float = 0) -> Iterator[float]:
     """A node loses power, or its kubelet shuts it down `gracefully`."""
     with _downtime(lab, node, kube_proxy_late_s) as outage:
         if gracefully:
@@ -272,7 +272,7 @@ def reboot(lab: Handle, node: str, *, gracefully: bool = False, kube_proxy_late_
 
 @contextmanager
 def power_off(
-    lab: Handle, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0, embedded_s: float = 0
+    lab: Cluster, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0, embedded_s: float = 0
 ) -> Iterator[float]:
     """An ordinary `poweroff`: the kubelet, kube-proxy and the containers stop together, and nobody tells Kubernetes.
 
@@ -301,7 +301,7 @@ def power_off(
 
 @contextmanager
 def starved_reboot(
-    lab: Handle, node: str, stall_s: float, *, kube_proxy_late_s: float = 0, before_s: float = STARVED_BEFORE_S
+    lab: Cluster, node: str, stall_s: float, *, kube_proxy_late_s: float = 0, before_s: float = STARVED_BEFORE_S
 ) -> Iterator[float]:
     """A node loses power while the other speakers are short of CPU, which they have been for `before_s`."""
     with ExitStack() as starving:
@@ -314,7 +314,7 @@ def starved_reboot(
 
 
 @contextmanager
-def _downtime(lab: Handle, node: str, kube_proxy_late_s: float) -> Iterator[ExitStack]:
+def _downtime(lab: Cluster, node: str, kube_proxy_late_s: float) -> Iterator[ExitStack]:
     """Yield the stack whose end boots the node."""
     _require_power(lab, node)
     late_kube_proxy = Service(lab.hosts[node], "kube-proxy").disabled() if kube_proxy_late_s else nullcontext()
@@ -324,7 +324,7 @@ def _downtime(lab: Handle, node: str, kube_proxy_late_s: float) -> Iterator[Exit
         time.sleep(kube_proxy_late_s)
 
 
-def _require_power(lab: Handle, node: str) -> None:
+def _require_power(lab: Cluster, node: str) -> None:
     if not (lab.hosts[node].disk / "pid").exists():
         raise NotPlayableError(f"{node} is off")
 
@@ -332,22 +332,22 @@ def _require_power(lab: Handle, node: str) -> None:
 # The network. A share is between 0 and 1.
 
 
-def isolate(lab: Handle, nodes: Collection[str]) -> Lasting:
+def isolate(lab: Cluster, nodes: Collection[str]) -> Lasting:
     """Some nodes reach only each other. They keep running, and keep their carrier."""
     return fault(lab, Partition((tuple(nodes), _machines_but(lab, nodes))))
 
 
-def partition(lab: Handle, nodes: Collection[str]) -> Lasting:
+def partition(lab: Cluster, nodes: Collection[str]) -> Lasting:
     """Some nodes do not reach the other nodes. Clients, routers and the API server still reach all."""
     others = tuple(node for node in lab.nodes if node not in nodes)
     return fault(lab, Partition((tuple(nodes), others)))
 
 
-def _machines_but(lab: Handle, names: Collection[str]) -> tuple[str, ...]:
+def _machines_but(lab: Cluster, names: Collection[str]) -> tuple[str, ...]:
     return tuple(machine.name for machine in lab.topology.machines if machine.name not in names)
 
 
-def cut_second_link(lab: Handle, node: str, *, keeps_carrier: bool = False) -> Lasting:
+def cut_second_link(lab: Cluster, node: str, *, keeps_carrier: bool = False) -> Lasting:
     """A node's link to a second network passes nothing. Its switch port is named SECOND_PORT and the node."""
     if not _has_second_link(lab, node):
         raise NotPlayableError(f"{node} has no second link")
@@ -357,12 +357,12 @@ def cut_second_link(lab: Handle, node: str, *, keeps_carrier: bool = False) -> L
     return _second_link_unplugged(lab, node)
 
 
-def _has_second_link(lab: Handle, node: str) -> bool:
+def _has_second_link(lab: Cluster, node: str) -> bool:
     with inside(lab.topology.netns(SWITCH)):
         return any(name == SECOND_PORT + node for _, name in socket.if_nameindex())
 
 
-def _second_link_unplugged(lab: Handle, node: str) -> Lasting:
+def _second_link_unplugged(lab: Cluster, node: str) -> Lasting:
     @contextmanager
     def unplugged() -> Iterator[None]:
         lab.execute(SWITCH, "ip", "link", "set", SECOND_PORT + node, "down")  # Unchecked: a power cut may remove the port.
@@ -372,53 +372,53 @@ def _second_link_unplugged(lab: Handle, node: str) -> Lasting:
     return overlap.shared(lab, SECOND_PORT + node, unplugged) if _has_second_link(lab, node) else nullcontext()
 
 
-def lose_packets(lab: Handle, node: str, share: float) -> AbstractContextManager[float]:
+def lose_packets(lab: Cluster, node: str, share: float) -> AbstractContextManager[float]:
     """A node loses a share of the packets that it sends, and of those that it receives. Yield since when."""
     return fault(lab, Loss(100 * share, node))
 
 
-def lose_on_uplink(lab: Handle, nodes: Collection[str], share: float) -> AbstractContextManager[float]:
+def lose_on_uplink(lab: Cluster, nodes: Collection[str], share: float) -> AbstractContextManager[float]:
     """Some nodes share an uplink, like virtual machines on one host. It loses a share in each direction. Yield since when."""
     return fault(lab, UplinkLoss(100 * share, tuple(nodes)))
 
 
-def delay(lab: Handle, node: str, delay_ms: int) -> Lasting:
+def delay(lab: Cluster, node: str, delay_ms: int) -> Lasting:
     """A node's link delays each frame. The end drops those on their way, unless a shorter delay has replaced it."""
     return fault(lab, Delay(delay_ms, node))
 
 
-def reboot_switch(lab: Handle, seconds: float) -> None:
+def reboot_switch(lab: Cluster, seconds: float) -> None:
     """The ports of all nodes and of the control plane lose their carrier, and return half a second apart."""
     ports = f"for port in {' '.join(lab.hosts)}; do ip link set $port"
     lab.execute(SWITCH, "sh", "-ec", f"{ports} down; done; sleep {seconds}; {ports} up; sleep 0.5; done", check=True)
 
 
-def drop_datagrams(lab: Handle, node: str, share: float = 1) -> Lasting:
+def drop_datagrams(lab: Cluster, node: str, share: float = 1) -> Lasting:
     """A firewall drops a share of memberlist's UDP to and from a node. Everything else passes."""
     chosen = f"numgen random mod 1000 < {round(1000 * share)}" if share < 1 else ""
     drops = (f'{end} "{node}" udp dport {MEMBERLIST_PORT} {chosen} drop' for end in ("iifname", "oifname"))
     return firewall(lab, SWITCH, "forward", *drops, family="bridge")
 
 
-def close_memberlist_port(lab: Handle, node: str, protocols: str = "tcp, udp") -> Lasting:
+def close_memberlist_port(lab: Cluster, node: str, protocols: str = "tcp, udp") -> Lasting:
     """A node's firewall drops what arrives for memberlist's port, and the replies from that port of other nodes."""
     drops = (f"meta l4proto {{ {protocols} }} th {end} {MEMBERLIST_PORT} drop" for end in ("dport", "sport"))
     return firewall(lab, node, "input", *drops)
 
 
-def stop_forwarding(lab: Handle, node: str, family: Literal["inet", "ip", "ip6"] = "inet") -> Lasting:
+def stop_forwarding(lab: Cluster, node: str, family: Literal["inet", "ip", "ip6"] = "inet") -> Lasting:
     """A node's firewall drops all that the node would forward. Its own traffic passes."""
     return firewall(lab, node, "forward", "drop", family=family)
 
 
-def interrupt_link(lab: Handle, node: str, seconds: float, *, keeps_carrier: bool = True) -> None:
+def interrupt_link(lab: Cluster, node: str, seconds: float, *, keeps_carrier: bool = True) -> None:
     """A node's switch port passes nothing for a moment. One shell does it all, so that a busy lab hardly prolongs it."""
     cut, repair = ("nomaster", "master br0") if keeps_carrier else ("down", "up")
     lab.execute(SWITCH, "sh", "-ec", f"ip link set {node} {cut}; sleep {seconds}; ip link set {node} {repair}", check=True)
 
 
 @contextmanager
-def cut_one_way(lab: Handle, node: str, direction: Literal["sending", "receiving"]) -> Iterator[None]:
+def cut_one_way(lab: Cluster, node: str, direction: Literal["sending", "receiving"]) -> Iterator[None]:
     """A node's links fail in one direction."""
     with ExitStack() as cuts:
         for other in _machines_but(lab, [node]):
@@ -427,14 +427,14 @@ def cut_one_way(lab: Handle, node: str, direction: Literal["sending", "receiving
         yield
 
 
-def flap_link(lab: Handle, node: str, times: int, down_s: float, up_s: float) -> None:
+def flap_link(lab: Cluster, node: str, times: int, down_s: float, up_s: float) -> None:
     """A node's links lose their carrier several times."""
     for _ in _flaps(times, up_s):
         with fault(lab, LinkDown(node)), _second_link_unplugged(lab, node):
             time.sleep(down_s)
 
 
-def flap_uplink(lab: Handle, nodes: Collection[str], times: int, down_s: float, up_s: float) -> None:
+def flap_uplink(lab: Cluster, nodes: Collection[str], times: int, down_s: float, up_s: float) -> None:
     """The uplink of some nodes fails several times. They keep their carrier, and reach each other."""
     for _ in _flaps(times, up_s):
         with isolate(lab, nodes):
@@ -449,7 +449,7 @@ def _flaps(times: int, up_s: float) -> Iterator[int]:
 
 
 @contextmanager
-def refuse_session(lab: Handle, router: str, address: str) -> Iterator[None]:
+def refuse_session(lab: Cluster, router: str, address: str) -> Iterator[None]:
     """A router ends its BGP session with a node's address, and accepts no new one."""
     family, host = ("ip6", f"[{address}]") if ":" in address else ("ip", address)
     with firewall(lab, router, "input", f"{family} saddr {address} tcp dport {BGP_PORT} reject with tcp reset"):
@@ -461,7 +461,7 @@ def refuse_session(lab: Handle, router: str, address: str) -> Iterator[None]:
 
 
 @contextmanager
-def stop_api(lab: Handle) -> Iterator[None]:
+def stop_api(lab: Cluster) -> Iterator[None]:
     """The API server is killed. It serves again at the end. Unlike the fault ApiStop, its start holds up no other event."""
     with alone(lab, "an outage of the API server"):
         with ExitStack() as outage:
@@ -473,14 +473,14 @@ def stop_api(lab: Handle) -> Iterator[None]:
         wait_for(partial(lab.user.list, "Node"), "the API server", retry=CommandError)
 
 
-def break_streams(lab: Handle) -> None:
+def break_streams(lab: Cluster) -> None:
     """Reset every connection to the API server, as a load balancer does that restarts."""
     for host in lab.control_planes:
         lab.execute(host, "ss", "--tcp", "--kill", "state", "established", f"sport = :{API_PORT}", check=True)
 
 
 @contextmanager
-def forbid(lab: Handle, daemon: str) -> Iterator[None]:
+def forbid(lab: Cluster, daemon: str) -> Iterator[None]:
     """The API server answers 403 to the controller or the speakers, as it does briefly after a restart."""
     nobody: dict[str, Any] = {"subjects": []}
     account = {"subjects": [{"kind": "ServiceAccount", "name": daemon, "namespace": SYSTEM}]}
@@ -491,7 +491,7 @@ def forbid(lab: Handle, daemon: str) -> Iterator[None]:
         yield
 
 
-def stall_watches(lab: Handle, node: str) -> Lasting:
+def stall_watches(lab: Cluster, node: str) -> Lasting:
     """What the API server sends to a speaker is dropped. Its watches catch up with TCP's next retransmission."""
     pid = _speaker_pod(lab, node)["pids"]["speaker"]
     drops = []
@@ -502,7 +502,7 @@ def stall_watches(lab: Handle, node: str) -> Lasting:
     return firewall(lab, node, "input", *drops)
 
 
-def stall_kube_proxy(lab: Handle, node: str) -> Lasting:
+def stall_kube_proxy(lab: Cluster, node: str) -> Lasting:
     """A node's kube-proxy does not run. Its rules stay."""
     _require_power(lab, node)
     pid = Service(lab.hosts[node], "kube-proxy").pid()
@@ -512,7 +512,7 @@ def stall_kube_proxy(lab: Handle, node: str) -> Lasting:
 
 
 @contextmanager
-def restart_k3s(lab: Handle, node: str) -> Iterator[None]:
+def restart_k3s(lab: Cluster, node: str) -> Iterator[None]:
     """A node's K3S_PARTS are killed, and start again at the end. Its containers and kube-proxy's rules stay."""
     _require_power(lab, node)
     host = lab.hosts[node]
@@ -526,7 +526,7 @@ def restart_k3s(lab: Handle, node: str) -> Iterator[None]:
         yield
 
 
-def kill_controller(lab: Handle, seconds: float = 0) -> None:
+def kill_controller(lab: Cluster, seconds: float = 0) -> None:
     """Send SIGKILL to the controller, which restarts `seconds` late."""
     pod = next((pod for pod in lab.pods("controller-") if pod["pids"]), None)
     if pod is None:
@@ -539,7 +539,7 @@ def kill_controller(lab: Handle, seconds: float = 0) -> None:
 # Edits.
 
 
-def toggle_policy(lab: Handle, service: str, *, namespace: str = "default") -> None:
+def toggle_policy(lab: Cluster, service: str, *, namespace: str = "default") -> None:
     """Change a Service's externalTrafficPolicy."""
     with _editing:
         policy = lab.user.get("Service", service, namespace=namespace)["spec"]["externalTrafficPolicy"]
@@ -547,7 +547,7 @@ def toggle_policy(lab: Handle, service: str, *, namespace: str = "default") -> N
         lab.user.patch("Service", service, {"spec": {"externalTrafficPolicy": other_policy}}, namespace=namespace)
 
 
-def toggle_direct(lab: Handle, service: str, *, namespace: str = "default") -> None:
+def toggle_direct(lab: Cluster, service: str, *, namespace: str = "default") -> None:
     """Give a Service the annotation for direct server return, or take it away."""
     with _editing:
         annotations = lab.user.get("Service", service, namespace=namespace)["metadata"].get("annotations", {})
@@ -555,13 +555,13 @@ def toggle_direct(lab: Handle, service: str, *, namespace: str = "default") -> N
         lab.user.patch("Service", service, {"metadata": {"annotations": {DIRECT_RETURN: value}}}, namespace=namespace)
 
 
-def change_prefix(lab: Handle, pool: str, addresses: Sequence[str]) -> None:
+def change_prefix(lab: Cluster, pool: str, addresses: Sequence[str]) -> None:
     """Give a pool other addresses."""
     lab.user.patch("IPAddressPool", pool, {"spec": {"addresses": addresses}}, namespace=SYSTEM)
 
 
 @contextmanager
-def deselect(lab: Handle, node: str, advertisement: str = "default", kind: str = "L2Advertisement") -> Iterator[None]:
+def deselect(lab: Cluster, node: str, advertisement: str = "default", kind: str = "L2Advertisement") -> Iterator[None]:
     """The nodeSelectors of an advertisement, which has none of its own, leave a node out."""
 
     def try_selectors() -> bool:
@@ -581,7 +581,7 @@ def deselect(lab: Handle, node: str, advertisement: str = "default", kind: str =
         yield
 
 
-def add_peer(lab: Handle) -> None:
+def add_peer(lab: Cluster) -> None:
     """Create the BGPPeer `absent`, whose router refuses. The lab has no spare router that could accept."""
     peer = {"myASN": 64512, "peerASN": 64513, "peerAddress": str(lab.topology.client.ip)}
     lab.user.apply_documents([custom_resource("BGPPeer", "absent", "v1beta2", **peer)])
@@ -590,6 +590,6 @@ def add_peer(lab: Handle) -> None:
 # Clients.
 
 
-def idle(_lab: Handle) -> Lasting:
+def idle(_lab: Cluster) -> Lasting:
     """Nothing happens."""
     return nullcontext()

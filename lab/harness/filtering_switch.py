@@ -17,7 +17,7 @@ from scapy.layers import inet6  # noqa: F401 - Lets Ether dissect both IP famili
 from scapy.layers.l2 import Ether
 
 from config.networks import Network
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.network.setns import inside
 from lab.network.topology import POD_NETWORK, POD_NETWORK6, SWITCH, Cni, Node, Topology
 from lab.observation.port_security import port_of
@@ -46,7 +46,7 @@ UNREAD: Final = Foreign("any", "counted, but not read")
 class FilteringSwitch:
     """Reports what filtering() has dropped."""
 
-    def __init__(self, lab: Handle, dead_end: socket.socket) -> None:
+    def __init__(self, lab: Cluster, dead_end: socket.socket) -> None:
         self._lab = lab
         self._dead_end = dead_end
         self._reported = 0
@@ -73,7 +73,7 @@ class FilteringSwitch:
 
 
 @contextmanager
-def filtering(lab: Handle, pools: Collection[Network]) -> Iterator[FilteringSwitch]:
+def filtering(lab: Cluster, pools: Collection[Network]) -> Iterator[FilteringSwitch]:
     """Filter within the context. `pools` has the external IPs."""
     with ExitStack() as stack:
         lab.execute(SWITCH, "ip", "link", "add", _DEAD_END, "type", "veth", "peer", f"{_DEAD_END}-peer", check=True)

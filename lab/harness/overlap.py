@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.faults.model import AnyFault, Freeze
 from lab.network import netns
 from lab.paths import LabError
@@ -34,7 +34,7 @@ _changes: Final[dict[tuple[Path, Hashable], _Change]] = {}
 
 
 @contextmanager
-def shared(lab: Handle, what: Hashable, make: Callable[[], AbstractContextManager[object]]) -> Iterator[None]:
+def shared(lab: Cluster, what: Hashable, make: Callable[[], AbstractContextManager[object]]) -> Iterator[None]:
     """Keep a change in effect within the context. Its first user makes it, and its last undoes it."""
     change = _changes.setdefault((lab.paths.root, what), _Change())
     with change.lock:
@@ -50,13 +50,13 @@ def shared(lab: Handle, what: Hashable, make: Callable[[], AbstractContextManage
                 change.undo.close()
 
 
-def in_effect(lab: Handle) -> list[Any]:
+def in_effect(lab: Cluster) -> list[Any]:
     """Return the `what` of each shared change."""
     return [what for (root, what), change in _changes.copy().items() if root == lab.paths.root and change.users]
 
 
 @contextmanager
-def alone(lab: Handle, what: str) -> Iterator[None]:
+def alone(lab: Cluster, what: str) -> Iterator[None]:
     """Raise NotPlayableError if the same is going on already."""
     lock = _changes.setdefault((lab.paths.root, what), _Change()).lock
     if not lock.acquire(blocking=False):
@@ -68,7 +68,7 @@ def alone(lab: Handle, what: str) -> Iterator[None]:
 
 
 @contextmanager
-def fault(lab: Handle, injected: AnyFault) -> Iterator[float]:
+def fault(lab: Cluster, injected: AnyFault) -> Iterator[float]:
     """Keep a fault of lab.faults.model active within the context, and yield the time at which it took effect."""
     began_at = time.monotonic()
 
@@ -84,7 +84,7 @@ def fault(lab: Handle, injected: AnyFault) -> Iterator[float]:
         yield began_at
 
 
-def heal(lab: Handle, injected: AnyFault) -> None:
+def heal(lab: Cluster, injected: AnyFault) -> None:
     """End a fault, unless another has replaced it or all were healed."""
     try:
         lab.heal(injected)
@@ -101,7 +101,7 @@ class Stopped:
     pid: int
 
 
-def stopped(lab: Handle, node: str, pid: int) -> AbstractContextManager[None]:
+def stopped(lab: Cluster, node: str, pid: int) -> AbstractContextManager[None]:
     """Keep a process from running within the context."""
 
     @contextmanager
@@ -115,7 +115,7 @@ def stopped(lab: Handle, node: str, pid: int) -> AbstractContextManager[None]:
 
 
 @contextmanager
-def frozen(lab: Handle, node: str) -> Iterator[None]:
+def frozen(lab: Cluster, node: str) -> Iterator[None]:
     """Keep all processes of a node from running within the context."""
     try:
         with fault(lab, Freeze(node)):
@@ -127,7 +127,7 @@ def frozen(lab: Handle, node: str) -> Iterator[None]:
 
 
 @contextmanager
-def firewall(lab: Handle, machine: str, hook: str, *rules: str, family: str = "inet") -> Iterator[None]:
+def firewall(lab: Cluster, machine: str, hook: str, *rules: str, family: str = "inet") -> Iterator[None]:
     """Apply nftables rules on a machine or the switch within the context."""
     table = f"{family} event-{uuid.uuid4().hex[:8]}"
     nft = netns.enter(lab.topology.netns(machine), ["nft", "--file=-"])
@@ -141,7 +141,7 @@ def firewall(lab: Handle, machine: str, hook: str, *rules: str, family: str = "i
 
 
 @contextmanager
-def patched(lab: Handle, kind: str, name: str, change: Any, undo: Any, *, namespace: str = "") -> Iterator[None]:
+def patched(lab: Cluster, kind: str, name: str, change: Any, undo: Any, *, namespace: str = "") -> Iterator[None]:
     """Apply a merge patch within the context, and another afterwards."""
     lab.user.patch(kind, name, change, namespace=namespace)
     try:

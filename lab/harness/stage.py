@@ -1,4 +1,4 @@
-"""The site for asynchronous code: metallb-py, a pool, web servers, a client and access to the logs."""
+"""The lab for asynchronous code: metallb-py, a pool, web servers, a client and access to the logs."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Any, Final, Self, TypeVar
 from config.crd import WEBHOOK_SERVICE
 from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, basic_documents, custom_resource
-from lab.cluster.base_handle import WEB_IMAGE
+from lab.cluster.handle import WEB_IMAGE, Cluster
 from lab.harness.client import Client
-from lab.harness.site import SYSTEM, Site, load_balancer
+from lab.harness.site import SYSTEM, load_balancer
 from lab.network.namespaces import can_connect
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.observation import daemons, timeline
@@ -36,8 +36,8 @@ BACKENDS: Final = "backend"
 NO_ANNOTATIONS: Final[Mapping[str, str]] = MappingProxyType({})
 
 
-class Stage(Site):
-    """A site for asynchronous code."""
+class Stage(Cluster):
+    """A Cluster for asynchronous code. `kube` is its client of the API server, and `client` sends requests to Services."""
 
     def __init__(self, paths: Paths, kube: KubeClient, client: Client) -> None:
         super().__init__(paths)

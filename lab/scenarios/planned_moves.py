@@ -20,7 +20,7 @@ import msgspec
 
 from config.rules import ELECTION
 from lab.clients import arping
-from lab.cluster.base_handle import WEB_IMAGE
+from lab.cluster.handle import WEB_IMAGE
 from lab.faults.model import Kill
 from lab.harness import events
 from lab.harness.site import SYSTEM

@@ -19,13 +19,13 @@ from scapy.layers.l2 import ARP, Ether
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.harness import events, workloads
 from lab.harness.client import Client
 from lab.harness.connections import Connections
 from lab.harness.filtering_switch import filtering
 from lab.harness.server import PORT
-from lab.harness.site import Site, load_balancer, usual_owner
+from lab.harness.site import load_balancer, usual_owner
 from lab.harness.testbed import bgp_peer
 from lab.harness.traffic import INTERVAL_S, Protocol, Target
 from lab.network.setns import inside
@@ -53,7 +53,7 @@ AFTERMATH_S = 3
 POWER_CUT_MAX_S = 1.0
 
 
-class FilteredSite(Site):
+class FilteredSite(Cluster):
     """Dual-stack Services in layer 2 mode, which the victim announces. `faults` has all that a test objects to."""
 
     def __init__(self, cluster, switch, *, forwards=True, annotations=None):

@@ -6,8 +6,7 @@ import re
 import trustme
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.base_handle import WEB_IMAGE
-from lab.cluster.handle import INGRESS_MANIFEST, Cluster
+from lab.cluster.handle import INGRESS_MANIFEST, WEB_IMAGE, Cluster
 from lab.waiting import wait_for
 from tests.support.marks import long
 

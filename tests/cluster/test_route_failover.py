@@ -16,12 +16,12 @@ import pytest
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import NAMESPACE, Cluster
 from lab.harness import events, workloads
 from lab.harness.client import Client
 from lab.harness.connections import Connections
 from lab.harness.server import PORT
-from lab.harness.site import Site, load_balancer
+from lab.harness.site import load_balancer
 from lab.harness.traffic import Protocol, Target
 from lab.network.topology import CLIENT
 from lab.routers import fabric
@@ -60,12 +60,11 @@ class Setup:
         return f"{self.kind}-{'ecmp' if self.ecmp else 'single'}{'-ibgp' * self.ibgp}{'-bfd' * self.bfd}"
 
 
-class RoutedSite(Site):
+class RoutedSite(Cluster):
     """Each router has a pool of its own, to which it is the client's gateway."""
 
     def __init__(self, cluster, setups):
         super().__init__(cluster.paths)
-        self.cluster = cluster
         self.setups = dict(zip(self.topology.routers, setups, strict=True))
         self.targets = []
         self.failed_limits = []
@@ -77,13 +76,13 @@ class RoutedSite(Site):
         self.set_routers([self._router(machine, setup) for machine, setup in self.setups.items()])
         container = workloads.container(APP, answer="{NODE} {started}", pre_stop_s=PRE_STOP_S)
         container |= {"image": product().image, "resources": {"requests": {"cpu": "50m"}}}
-        self.cluster.apply(workloads.workload("DaemonSet", container, grace_period_s=PRE_STOP_S + 2))
+        self.apply(workloads.workload("DaemonSet", container, grace_period_s=PRE_STOP_S + 2))
         for number, (machine, setup) in enumerate(self.setups.items()):
             self._add_pool(number, machine, setup)
         self.wait_until_calm()
 
     def stop(self):
-        self.cluster.kubectl("delete", f"daemonset/{APP}")
+        self.kubectl("delete", f"daemonset/{APP}")
         for ip in CLIENT_IPS:
             self.ip(CLIENT, f"address delete {ip}/24 dev eth0")
         for number in range(len(self.setups)):
@@ -127,12 +126,12 @@ class RoutedSite(Site):
             target = Target(f"{setup}-{suffix}", (ip,), 80, (Protocol[protocol],))
             spec = {"externalTrafficPolicy": policy, "ipFamilies": ["IPv6" if ":" in ip else "IPv4"]}
             spec["ports"] = [{"port": 80, "targetPort": PORT, "protocol": protocol}]
-            self.cluster.apply(load_balancer(target.name, APP, {"metallb.io/loadBalancerIPs": ip}, **spec))
+            self.apply(load_balancer(target.name, APP, {"metallb.io/loadBalancerIPs": ip}, **spec))
             self.targets.append(target)
             self._router_of[target.name] = machine
 
     def annotate(self, change):
-        self.cluster.kubectl("annotate", "bgpadvertisements", "--all", "-n", NAMESPACE, f"{ROUTE_FAILOVER}{change}")
+        self.kubectl("annotate", "bgpadvertisements", "--all", "-n", NAMESPACE, f"{ROUTE_FAILOVER}{change}")
 
     def statuses(self):
         return asyncio.run(self.speaker_statuses()).values()
@@ -164,7 +163,7 @@ class RoutedSite(Site):
                 assert len(self.entry_nodes(target)) == (len(self.nodes) if is_ecmp else 1), target
             return True
 
-        self.cluster.wait_nodes()
+        self.wait_nodes()
         self.wait_for_pods(NAMESPACE)
         self.wait_for_pods()
         wait_for(is_calm, "a calm cluster", retry=(AssertionError, CommandError))
@@ -175,7 +174,7 @@ class RoutedSite(Site):
             return all(len(own.get(target.ips[0], ())) == len(self.nodes) for own in shares for target in self.targets)
 
         wait_for(are_divided, "shares on all nodes")
-        wait_for_profile(self.cluster, "subsecond")
+        wait_for_profile(self, "subsecond")
 
     @contextmanager
     def measure(self, event, *, lost_s, excused=lambda _: False, only="", timeout_s=1):

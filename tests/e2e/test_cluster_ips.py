@@ -11,10 +11,11 @@ from itertools import product
 
 import pytest
 
+from lab.cluster.handle import Cluster
 from lab.cluster.host import Service
 from lab.harness import events, workloads
 from lab.harness.server import PORT
-from lab.harness.site import Site, apply_manifests
+from lab.harness.site import apply_manifests
 from lab.network.setns import inside
 from lab.network.topology import CONTROL_PLANE, IPTABLES, NFTABLES
 from lab.waiting import TIMEOUT_S, wait_for
@@ -33,11 +34,11 @@ SAMPLES = 60
 
 
 @pytest.fixture(scope="module", params=[IPTABLES, NFTABLES])
-def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+def site(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Each node has a Pod that answers with its node's name and the client's IP. No Service is a LoadBalancer."""
     with running_lab("cluster-ips", proxy_mode=request.param) as lab:
         apply_manifests(lab.handle)
-        made = Site(lab.paths)
+        made = Cluster(lab.paths)
         daemon_set = workloads.workload("DaemonSet", workloads.container("echo"))
         made.user.apply_documents([daemon_set, a_service("echo"), a_service("cached")])
         for namespace in ("default", "metallb-system"):
@@ -52,11 +53,11 @@ def a_service(name: str) -> dict:
     return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
 
 
-def cluster_ips(site: Site, name: str) -> list[str]:
+def cluster_ips(site: Cluster, name: str) -> list[str]:
     return site.user.get("Service", name, namespace="default")["spec"]["clusterIPs"]
 
 
-def local_pod(site: Site) -> str:
+def local_pod(site: Cluster) -> str:
     (pod,) = (pod for pod in site.pods("echo-") if pod["node"] == HERE)
     return f"/proc/{pod['pids']['echo']}/ns/net"
 
@@ -92,7 +93,7 @@ def answers_of_all_pods(namespace: str, ip: str, kind: int) -> set[str]:
 
 
 @contextmanager
-def without_controller_manager(site: Site) -> Iterator[None]:
+def without_controller_manager(site: Cluster) -> Iterator[None]:
     manager = Service(site.hosts[CONTROL_PLANE], "kube-controller-manager")
     manager.pause()
     try:
@@ -102,7 +103,7 @@ def without_controller_manager(site: Site) -> Iterator[None]:
 
 
 @contextmanager
-def masquerade_all(site: Site) -> Iterator[None]:
+def masquerade_all(site: Cluster) -> Iterator[None]:
     proxy = Service(site.hosts[HERE], "kube-proxy")
     script = proxy.host.disk / "services" / proxy.name
     usual = script.read_text()
@@ -115,11 +116,11 @@ def masquerade_all(site: Site) -> Iterator[None]:
         proxy.restart()
 
 
-def has_redirects(site: Site) -> bool:
+def has_redirects(site: Cluster) -> bool:
     return "inet metallb-py\n" in site.execute(HERE, "nft", "list tables", check=True).stdout
 
 
-def local_dns_cache(site: Site, ip: str) -> socket.socket:
+def local_dns_cache(site: Cluster, ip: str) -> socket.socket:
     """Take a cluster IP's queries on the node, as NodeLocal DNSCache does: with a local address that conntrack ignores."""
     site.ip(HERE, f"address add {ip} dev lo")
     queries = f"chain queries {{ type filter hook prerouting priority raw; ip daddr {ip} udp dport {DNS_PORT} notrack; }}"
@@ -129,7 +130,7 @@ def local_dns_cache(site: Site, ip: str) -> socket.socket:
     return cache
 
 
-def test_new_connections_reach_the_live_pods_with_the_same_source_ip_and_a_local_dns_cache_is_left_alone(site: Site) -> None:
+def test_new_connections_reach_the_live_pods_with_the_same_source_ip_and_a_local_dns_cache_is_left_alone(site: Cluster) -> None:
     pod = local_pod(site)
     paths = product((pod, site.topology.netns(HERE)), cluster_ips(site, "echo"), (TCP, UDP))
     by_kube_proxy = {path: answers_of_all_pods(*path) for path in paths}
@@ -147,7 +148,7 @@ def test_new_connections_reach_the_live_pods_with_the_same_source_ip_and_a_local
             assert cache.recv(1) == b"?"
 
 
-def test_a_resolver_that_retries_from_the_same_port_reaches_a_live_pod(site: Site) -> None:
+def test_a_resolver_that_retries_from_the_same_port_reaches_a_live_pod(site: Cluster) -> None:
     pod = local_pod(site)
 
     def query(resolver: socket.socket) -> str:
@@ -173,7 +174,7 @@ def test_a_resolver_that_retries_from_the_same_port_reaches_a_live_pod(site: Sit
 
 
 @pytest.mark.parametrize("outage_s", [1.5, 5, 10])
-def test_open_connections_survive_an_outage(site: Site, outage_s: float) -> None:
+def test_open_connections_survive_an_outage(site: Cluster, outage_s: float) -> None:
     pod = local_pod(site)
     with ExitStack() as stack:
         connections = []
@@ -193,7 +194,7 @@ def test_open_connections_survive_an_outage(site: Site, outage_s: float) -> None
         assert [connection.recv(99) for connection in connections] == greetings
 
 
-def test_nothing_is_redirected_if_kube_proxy_masquerades_all(site: Site) -> None:
+def test_nothing_is_redirected_if_kube_proxy_masquerades_all(site: Cluster) -> None:
     def has_reported() -> bool:
         return any("kube-proxy has masqueradeAll" in log.read_text() for log in site.paths.logs.glob("*speaker*"))
 

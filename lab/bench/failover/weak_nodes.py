@@ -26,7 +26,7 @@ from lab.bench.support.table import by_column
 from lab.bench.support.testbed import CLEAN_S, has_recovered, shows_backoff
 from lab.clients.kubectl import CommandError
 from lab.cluster import downloads
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.harness import events
 from lab.harness.client import Client, Traffic, clean_for_s
 from lab.harness.site import SYSTEM, usual_owner
@@ -65,7 +65,7 @@ LOSS_S: Final = 60.0
 
 
 @contextmanager
-def _starved_survivors(lab: Handle, traffic: Traffic) -> Iterator[float]:
+def _starved_survivors(lab: Cluster, traffic: Traffic) -> Iterator[float]:
     with events.starved_reboot(lab, VICTIM, STALL_S, before_s=STARVED_BEFORE_S) as began:
         with suppress(WaitTimeoutError):
             wait_for(lambda: clean_for_s(traffic, began) >= CLEAN_S, "the recovery", timeout_s=RECOVERY_LIMIT_S)
@@ -73,7 +73,7 @@ def _starved_survivors(lab: Handle, traffic: Traffic) -> Iterator[float]:
 
 
 @contextmanager
-def _flapping_link(lab: Handle, _traffic: Traffic) -> Iterator[float]:
+def _flapping_link(lab: Cluster, _traffic: Traffic) -> Iterator[float]:
     began = time.monotonic()
     events.flap_link(lab, VICTIM, FLAPS, DOWN_S, UP_S)
     time.sleep(UP_S)
@@ -81,14 +81,14 @@ def _flapping_link(lab: Handle, _traffic: Traffic) -> Iterator[float]:
 
 
 @contextmanager
-def _lossy_link(lab: Handle, _traffic: Traffic) -> Iterator[float]:
+def _lossy_link(lab: Cluster, _traffic: Traffic) -> Iterator[float]:
     with events.lose_packets(lab, VICTIM, LOSS_PERCENT / 100) as began:
         time.sleep(LOSS_S)
         yield began
 
 
 @contextmanager
-def _lossy_uplink_of_the_others(lab: Handle, _traffic: Traffic) -> Iterator[float]:
+def _lossy_uplink_of_the_others(lab: Cluster, _traffic: Traffic) -> Iterator[float]:
     others = [node for node in lab.nodes if node != VICTIM]
     with events.lose_on_uplink(lab, others, UPLINK_LOSS_PERCENT / 100) as began:
         time.sleep(LOSS_S)
@@ -99,7 +99,7 @@ class Scenario(NamedTuple):
     """A fault, and the heading of its table."""
 
     title: str
-    fault: Callable[[Handle, Traffic], AbstractContextManager[float]]
+    fault: Callable[[Cluster, Traffic], AbstractContextManager[float]]
 
 
 SCENARIOS: Final = {
@@ -115,19 +115,19 @@ SCENARIOS: Final = {
 # One product's lab
 
 
-def _ips(lab: Handle) -> dict[str, str]:
+def _ips(lab: Cluster) -> dict[str, str]:
     """Return an IP of the victim for each policy."""
     pool = (str(lab.topology.network[host]) for host in range(FIRST_POOL_OFFSET, 255))
     of_victim = (ip for ip in pool if usual_owner(ip, lab.nodes) == VICTIM)
     return dict(zip(POLICIES, of_victim, strict=False))
 
 
-def _start(stack: ExitStack, logs: Path, product: str) -> Handle:
+def _start(stack: ExitStack, logs: Path, product: str) -> Cluster:
     """Start a lab until the stack is closed, and save its logs then."""
     where = stack.enter_context(fresh_lab(f"weak-{product}"))
     stack.callback(shutil.copytree, where.logs, logs / product)
     asyncio.run(_install(where, product))
-    return Handle(where)
+    return Cluster(where)
 
 
 async def _install(where: Paths, product: str) -> None:
@@ -144,14 +144,14 @@ async def _install(where: Paths, product: str) -> None:
             await stage.address_of(policy.lower())
 
 
-def _backs_off(lab: Handle) -> bool:
+def _backs_off(lab: Cluster) -> bool:
     """Return whether a running speaker uses a slower profile. The logs of replaced speakers are still there."""
     names = [pod["name"] for pod in lab.pods("speaker-")]
     logs = [log for name in names for log in lab.paths.logs.glob(f"{SYSTEM}_{name}_*")]
     return any(shows_backoff(log.read_text(encoding="utf-8")) for log in logs)
 
 
-def _wait_until_calm(lab: Handle, client: Client, ips: Mapping[str, str]) -> None:
+def _wait_until_calm(lab: Cluster, client: Client, ips: Mapping[str, str]) -> None:
     since = time.monotonic()
 
     def is_served_by_victim() -> bool:
@@ -163,7 +163,7 @@ def _wait_until_calm(lab: Handle, client: Client, ips: Mapping[str, str]) -> Non
     wait_for(is_served_by_victim, f"steady answers from {VICTIM}")
 
 
-def _measure(scenario: Scenario, lab: Handle) -> dict[str, str]:
+def _measure(scenario: Scenario, lab: Cluster) -> dict[str, str]:
     """Return a product's column of the table."""
     ips = _ips(lab)
     targets = [Target(policy, (ip,)) for policy, ip in ips.items()]

@@ -7,7 +7,7 @@ from dataclasses import replace
 from ipaddress import IPv4Interface, IPv6Interface, ip_network
 from typing import Final
 
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.cluster.host import Service
 from lab.harness.events import Lasting
 from lab.harness.overlap import firewall
@@ -21,7 +21,7 @@ _CLIENT_LINK: Final = {4: ip_network("10.201.0.0/24"), 6: ip_network("2001:db8:2
 _SOURCE_PORT_AND_PROTOCOL: Final = 0x14
 
 
-def _run(lab: Handle, machine: str, *commands: str) -> None:
+def _run(lab: Cluster, machine: str, *commands: str) -> None:
     lab.execute(machine, "sh", "-e", stdin="\n".join(commands), check=True)
 
 
@@ -29,7 +29,7 @@ def _default_routes(gateway: Machine) -> list[str]:
     return [f"ip route replace default via {gateway.ip}", f"ip route replace default via {gateway.ip6}"]
 
 
-def put_clients_behind_router(lab: Handle) -> None:
+def put_clients_behind_router(lab: Cluster) -> None:
     """Give the client a link of its own to the router, so that requests and replies both cross the router."""
     lab.hash_by_headers(ROUTER, _SOURCE_PORT_AND_PROTOCOL)
     on_router = [f"ip link add clients up type veth peer name eth1 netns {lab.topology.netns(CLIENT)}"]
@@ -51,7 +51,7 @@ def put_clients_behind_router(lab: Handle) -> None:
         _run(lab, name, *_default_routes(lab.topology.machine(ROUTER)))
 
 
-def move_last_node_to_second_rack(lab: Handle) -> Machine:
+def move_last_node_to_second_rack(lab: Cluster) -> Machine:
     """Plug the last node into another port of the router, with other subnets. Return the router's addresses there."""
     *others, node = lab.topology.nodes
     node = replace(node, address=IPv4Interface("192.168.21.13/24"), address6=IPv6Interface("2001:db8:21::13/64"))
@@ -79,14 +79,14 @@ def move_last_node_to_second_rack(lab: Handle) -> Machine:
     return gateway
 
 
-def source_ip_filter(lab: Handle) -> Lasting:
+def source_ip_filter(lab: Cluster) -> Lasting:
     """The switch lets nodes send only from the addresses of nodes, Pods and Services."""
     ipv4 = f'iifname "n*" ip saddr != {{ {lab.topology.network}, {POD_NETWORK}, {POOL[4]} }} drop'
     ipv6 = f'iifname "n*" ip6 saddr != {{ {NETWORK6}, {POD_NETWORK6}, {POOL[6]}, fe80::/10 }} drop'
     return firewall(lab, SWITCH, "forward", ipv4, ipv6, family="bridge")
 
 
-def stateful_firewall(lab: Handle) -> Lasting:
+def stateful_firewall(lab: Cluster) -> Lasting:
     """The router passes only flows that a client has opened, and TCP only with its whole handshake and within its window."""
     rules = (
         "ct state established,related accept",

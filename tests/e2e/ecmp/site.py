@@ -11,10 +11,11 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from lab.clients.kubectl import custom_resource
+from lab.cluster.handle import Cluster
 from lab.harness import events
 from lab.harness.client import Client
 from lab.harness.connections import Connection
-from lab.harness.site import SYSTEM, Site, apply_manifests
+from lab.harness.site import SYSTEM, apply_manifests
 from lab.network.topology import CONTROL_PLANE
 from lab.paths import Paths
 from lab.routers import fabric
@@ -37,7 +38,7 @@ SHARED_IP: Final[IpUsers] = (("Local", (DNS, WEB)),)
 """Fast failover treats the DNS Pods like those of a TCP Service, because they have no lasting UDP flows."""
 
 
-class EcmpSite(Site):
+class EcmpSite(Cluster):
     """Call build() first. `gateways` has the router's addresses in each rack."""
 
     def __init__(self, paths: Paths, ip_users: IpUsers) -> None:

@@ -14,9 +14,10 @@ from ipaddress import ip_network
 from typing import Final
 
 from lab.clients.kubectl import CommandError
+from lab.cluster.handle import Cluster
 from lab.harness import events
 from lab.harness.client import Client
-from lab.harness.site import SYSTEM, Site
+from lab.harness.site import SYSTEM
 from lab.harness.traffic import PATIENT_LIMIT_S
 from lab.network import netns
 from lab.network.topology import CLIENT
@@ -41,7 +42,7 @@ _CONNTRACK_TIMEOUTS: Final = {
 """kube-proxy reads all conntrack entries at every change, and the client makes hundreds a second."""
 
 
-class EverydaySite(Site):
+class EverydaySite(Cluster):
     """The Services of some modes, in a lab that has metallb-py. `violations` collects the oracle's findings."""
 
     def __init__(self, paths: Paths, modes: Sequence[Mode], ip_users: IpUsers = IP_USERS, *, recommended: bool) -> None:

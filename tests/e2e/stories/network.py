@@ -7,7 +7,7 @@ from collections.abc import Collection
 from ipaddress import ip_address, ip_network
 from typing import Final
 
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.network.topology import CLIENT, ROUTERS, SECOND_PORT, SWITCH
 from lab.routers import fabric
 from lab.routers.model import Router
@@ -30,11 +30,11 @@ def source_for(ip: str) -> str:
     return str(SOURCES[ip_address(ip).version][next(_source_numbers)])
 
 
-def run(lab: Handle, machine: str, *commands: str) -> None:
+def run(lab: Cluster, machine: str, *commands: str) -> None:
     lab.execute(machine, "sh", "-e", stdin="\n".join(commands), check=True)
 
 
-def build(lab: Handle, layout: Layout) -> None:
+def build(lab: Cluster, layout: Layout) -> None:
     if layout.second_network:
         _add_second_network(lab, [CLIENT, "r2", *layout.second_network])
     _route_replies(lab)
@@ -43,7 +43,7 @@ def build(lab: Handle, layout: Layout) -> None:
     lab.set_routers(_routers(layout))
 
 
-def _add_second_network(lab: Handle, hosts: Collection[str]) -> None:
+def _add_second_network(lab: Cluster, hosts: Collection[str]) -> None:
     link = SECOND.interface
     run(lab, SWITCH, "ip link add second up type bridge mcast_snooping 0")
     for host in hosts:
@@ -57,7 +57,7 @@ def _with_prefix(network: Network, host: str, version: int) -> str:
     return f"{network.address(host, version)}/{_PREFIX_LENGTHS[version]}"
 
 
-def _route_replies(lab: Handle) -> None:
+def _route_replies(lab: Cluster) -> None:
     run(lab, CLIENT, "echo 2 > /proc/sys/net/ipv4/conf/all/arp_announce")  # ARP requests come from the interface's own IP.
     for version, sources in SOURCES.items():
         run(lab, CLIENT, f"echo 1 > /proc/sys/net/ipv{version}/ip_nonlocal_bind", f"ip route add local {sources} dev lo")
@@ -69,7 +69,7 @@ def _route_replies(lab: Handle) -> None:
         lab.hash_by_headers(router)
 
 
-def _route_requests(lab: Handle, layout: Layout, mode: str) -> None:
+def _route_requests(lab: Cluster, layout: Layout, mode: str) -> None:
     network = plan.network_of(mode, layout)
     peer = plan.MODES[mode].peer
     routes = []

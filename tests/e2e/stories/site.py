@@ -15,12 +15,11 @@ from operator import attrgetter
 from typing import Final
 
 from lab.clients.kubectl import CommandError, Kubectl
-from lab.cluster.base_handle import Handle
+from lab.cluster.handle import Cluster
 from lab.cluster.host import Service as HostService
 from lab.harness import events
-from lab.harness import site as harness
 from lab.harness.events import WEB_LABEL
-from lab.harness.site import BASIC, SYSTEM, apply_manifests
+from lab.harness.site import BASIC, SYSTEM, apply_manifests, new_lab
 from lab.harness.traffic import Target
 from lab.paths import REPO_ROOT, Paths
 from lab.supervision import lifecycle
@@ -59,7 +58,7 @@ def workload(name: str, preferred_node: str) -> Document:
     return document
 
 
-class Site(harness.Site):
+class Site(Cluster):
     def __init__(self, paths: Paths, layout: Layout) -> None:
         super().__init__(paths)
         self.layout = layout
@@ -111,9 +110,9 @@ class Site(harness.Site):
     def services_on(self, host: int) -> list[Service]:
         return [service for service in self.services if service.ip.host == host]
 
-    def with_patient_user(self) -> Handle:
+    def with_patient_user(self) -> Cluster:
         """Return a handle whose requests wait while the API server is down, as a user's do in the model."""
-        handle = Handle(self.paths)
+        handle = Cluster(self.paths)
         handle.user = _PatientKubectl(self.paths)
         return handle
 
@@ -144,7 +143,7 @@ class _PatientKubectl(Kubectl):
 def running(paths: Paths, layout: Layout) -> Iterator[Site]:
     """Run a new lab with a layout within the context. Only its logs stay."""
     lifecycle.down(paths)
-    with harness.new_lab(paths, layout.nodes):
+    with new_lab(paths, layout.nodes):
         site = Site(paths, layout)
         try:
             site.build()
