@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from lab.demos.runner import Reporter, StepError
-from lab.harness.bgp_stage import POOL, BgpStage
 from lab.harness.connections import Connection, Connections
+from lab.harness.peering import POOL
 from lab.harness.stage import Stage
 from lab.harness.traffic import Target
 from lab.observation import daemons
@@ -59,9 +59,8 @@ async def show_survivors(stage: Stage, reporter: Reporter, held: Connections, de
     )
 
 
-async def show_maintenance(fabric: BgpStage, reporter: Reporter) -> None:
+async def show_maintenance(stage: Stage, reporter: Reporter) -> None:
     """Keep connections open while a node leaves the routers' next hops and returns."""
-    stage = fabric.stage
     node, *others = stage.nodes
     reporter.begin(f"Maintenance of {node}: the routers rehash, and a Service with direct server return keeps its connections")
     if not await _steering_works(stage, reporter):
@@ -69,7 +68,7 @@ async def show_maintenance(fabric: BgpStage, reporter: Reporter) -> None:
     reporter.print("\n".join(stage.user.apply(MANIFEST)))
     stage.user.run("annotate", "service", SERVICE, f"metallb.io/address-pool={POOL}")
     address = await stage.address_of(SERVICE, namespace=NAMESPACE)
-    await _until_routed_and_shared(fabric, address, stage.nodes)
+    await _until_routed_and_shared(stage, address, stage.nodes)
     with ExitStack() as stack:
         held = await _served_by(stage, address, set(stage.nodes), stack)
         answers = _counted(held.all)
@@ -79,20 +78,19 @@ async def show_maintenance(fabric: BgpStage, reporter: Reporter) -> None:
             output = stage.lbctl("maintenance", action, node, check=True).stdout
             # The other lines need the speakers' status, which the lab's API server cannot get.
             reporter.print(output.splitlines()[0])
-            await _until_routed_and_shared(fabric, address, in_service)
+            await _until_routed_and_shared(stage, address, in_service)
             held.confirm()
             if broken := held.broken():
                 raise StepError(f"a connection to {address} broke, which {broken[0].first_answer} served")
             reporter.print(f"Both routers now forward to {', '.join(in_service)}. All {CONNECTIONS} open connections survived")
 
 
-async def _until_routed_and_shared(fabric: BgpStage, address: str, nodes: Collection[str]) -> None:
+async def _until_routed_and_shared(stage: Stage, address: str, nodes: Collection[str]) -> None:
     """Wait until exactly these nodes are an IP's next hops, and hold its shares."""
-    stage = fabric.stage
     next_hops = {str(stage.topology.machine(node).ip) for node in nodes}
 
     async def settled() -> bool:
-        routed = all(table.now(f"{address}/32") == next_hops for table in fabric.tables.values())
+        routed = all(table.now(f"{address}/32") == next_hops for table in stage.routers.tables.values())
         return routed and daemons.shared_by(await daemons.statuses(stage.paths), address, nodes)
 
     await until(settled, f"the routes and shares of {address} on {', '.join(nodes)}")

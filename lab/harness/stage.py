@@ -14,6 +14,7 @@ from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, basic_documents, custom_resource
 from lab.cluster.handle import WEB_IMAGE, Cluster
 from lab.harness.client import Client
+from lab.harness.routers import Routers
 from lab.harness.site import SYSTEM, load_balancer
 from lab.network.namespaces import can_connect
 from lab.network.topology import FIRST_POOL_OFFSET
@@ -38,6 +39,9 @@ NO_ANNOTATIONS: Final[Mapping[str, str]] = MappingProxyType({})
 
 class Stage(Cluster):
     """A Cluster for asynchronous code. `kube` is its client of the API server, and `client` sends requests to Services."""
+
+    routers: Routers
+    """Exists only within behind_routers() and peered() of lab.harness.peering."""
 
     def __init__(self, paths: Paths, kube: KubeClient, client: Client) -> None:
         super().__init__(paths)

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from lab.harness import events
-from lab.harness.bgp_stage import FAST_BFD, FROM_POOL, BgpStage, peered
+from lab.harness.peering import FAST_BFD, FROM_POOL, peered
 from lab.harness.stage import NAMESPACE, Stage
 from lab.harness.traffic import Attempt
 from lab.observation import capture
@@ -134,7 +134,7 @@ def _after(moments: Mapping[str, float], began: float) -> dict[str, float]:
 
 async def first_route(stage: Stage, runs: int, *, bfd: Bfd | None = FAST_BFD) -> AsyncIterator[FirstRoute]:
     """Create and delete a Service several times."""
-    async with peered(stage, bfd=bfd) as fabric:
+    async with peered(stage, bfd=bfd):
         for index in range(1, runs + 1):
             name = f"first-route-{index}"
             await stage.delete_service(name)
@@ -143,7 +143,7 @@ async def first_route(stage: Stage, runs: int, *, bfd: Bfd | None = FAST_BFD) ->
             await stage.create_service(name, FROM_POOL)
             try:
                 address = await stage.address_of(name)
-                routed = await fabric.routed(address, fabric.every_node, after=began)
+                routed = await stage.routers.routed(address, stage.routers.every_node, after=began)
                 stage.client.start(address, good=1)
                 good = await stage.client.first_good(after=began)
             finally:
@@ -157,25 +157,24 @@ async def first_route(stage: Stage, runs: int, *, bfd: Bfd | None = FAST_BFD) ->
                 routed=_after(routed, began),
                 first_good_s=round(good.end - began, 4),
             )
-            await fabric.routed(address, frozenset(), after=began)
+            await stage.routers.routed(address, frozenset(), after=began)
 
 
 async def node_death(stage: Stage, runs: int) -> AsyncIterator[NodeDeath]:
     """Power off each node in turn, restoring it before the next."""
-    async with peered(stage) as fabric, service_under_load(fabric, "bgp-node-death") as address:
+    async with peered(stage), service_under_load(stage, "bgp-node-death") as address:
         for index in range(1, runs + 1):
-            yield await kill_node(fabric, address, index)
+            yield await kill_node(stage, address, index)
 
 
-async def kill_node(fabric: BgpStage, address: str, index: int) -> NodeDeath:
+async def kill_node(stage: Stage, address: str, index: int) -> NodeDeath:
     """Power off a node while the client sends requests, then restore it."""
-    stage = fabric.stage
     node = stage.topology.nodes[(index - 1) % len(stage.topology.nodes)]
     stage.client.clear()
     with events.reboot(stage, node.name) as began:
-        routed = await fabric.routed(address, fabric.every_node - {str(node.ip)}, after=began)
+        routed = await stage.routers.routed(address, stage.routers.every_node - {str(node.ip)}, after=began)
         attempts = await _attempts(stage, began)
-    await fabric.settled(address)
+    await stage.routers.settled(address)
     bad = [one for one in attempts if not one.good]
     return NodeDeath(
         run=index,
@@ -192,43 +191,42 @@ async def kill_node(fabric: BgpStage, address: str, index: int) -> NodeDeath:
 
 async def rolling_restart(stage: Stage, runs: int) -> AsyncIterator[RollingUpdate]:
     """Restart every speaker, one after the other, like an update of their DaemonSet."""
-    async with peered(stage) as fabric, service_under_load(fabric, "bgp-rolling-restart") as address:
+    async with peered(stage), service_under_load(stage, "bgp-rolling-restart") as address:
         for index in range(1, runs + 1):
-            yield await restart_speakers(fabric, address, index)
+            yield await restart_speakers(stage, address, index)
 
 
-async def restart_speakers(fabric: BgpStage, address: str, index: int) -> RollingUpdate:
+async def restart_speakers(stage: Stage, address: str, index: int) -> RollingUpdate:
     """Restart all speakers while the client sends requests."""
 
     async def restart() -> None:
-        for node, pid in sorted(fabric.stage.speakers().items()):
-            await asyncio.to_thread(events.stop_speaker, fabric.stage, node)
-            await restarted(fabric, address, node, pid)
+        for node, pid in sorted(stage.speakers().items()):
+            await asyncio.to_thread(events.stop_speaker, stage, node)
+            await restarted(stage, address, node, pid)
 
-    return await _rolling(fabric, address, index, "all speakers restarted", restart)
+    return await _rolling(stage, address, index, "all speakers restarted", restart)
 
 
 async def rollout(stage: Stage, runs: int) -> AsyncIterator[RollingUpdate]:
     """Roll out new Pods for a Service with externalTrafficPolicy Local and a Pod on every node."""
-    async with _local_service(stage, "bgp-rollout") as (fabric, address):
+    async with _local_service(stage, "bgp-rollout") as address:
         for index in range(1, runs + 1):
-            yield await replace_pods(fabric, address, index)
+            yield await replace_pods(stage, address, index)
 
 
-async def replace_pods(fabric: BgpStage, address: str, index: int) -> RollingUpdate:
+async def replace_pods(stage: Stage, address: str, index: int) -> RollingUpdate:
     """Change the Pod template and wait for the rollout while the client sends requests."""
 
     async def replace() -> None:
-        events.update(fabric.stage, GRACEFUL, namespace=NAMESPACE)
-        await fabric.stage.until_rolled_out(NAMESPACE)
+        events.update(stage, GRACEFUL, namespace=NAMESPACE)
+        await stage.until_rolled_out(NAMESPACE)
 
-    return await _rolling(fabric, address, index, "all Pods replaced", replace)
+    return await _rolling(stage, address, index, "all Pods replaced", replace)
 
 
-async def _rolling(fabric: BgpStage, address: str, index: int, what: str, act: Callable[[], Awaitable[None]]) -> RollingUpdate:
+async def _rolling(stage: Stage, address: str, index: int, what: str, act: Callable[[], Awaitable[None]]) -> RollingUpdate:
     """Run `act` and classify the client's requests during it."""
-    stage = fabric.stage
-    async with _forwarding(fabric, address) as connections:
+    async with _forwarding(stage, address) as connections:
         stage.client.clear()
         began = time.monotonic()
         await act()
@@ -242,7 +240,7 @@ async def _rolling(fabric: BgpStage, address: str, index: int, what: str, act: C
         address=address,
         began=began,
         ended=attempts[-1].end,
-        routed=_after({name: max(began, table.changes[-1].at) for name, table in fabric.tables.items()}, began),
+        routed=_after({name: max(began, table.changes[-1].at) for name, table in stage.routers.tables.items()}, began),
         requests=len(attempts),
         cut=len(bad) - len(failed),
         failed=tuple(
@@ -253,13 +251,13 @@ async def _rolling(fabric: BgpStage, address: str, index: int, what: str, act: C
 
 
 @asynccontextmanager
-async def _forwarding(fabric: BgpStage, address: str) -> AsyncIterator[list[Connection]]:
+async def _forwarding(stage: Stage, address: str) -> AsyncIterator[list[Connection]]:
     """Record how the routers forward the client's connections to an address within the context.
 
     The list is filled afterwards.
     """
-    topology, connections = fabric.stage.topology, list[Connection]()
-    files = {name: fabric.stage.paths.logs / f"{address}-{name}.pcap" for name in fabric.routers}
+    topology, connections = stage.topology, list[Connection]()
+    files = {name: stage.paths.logs / f"{address}-{name}.pcap" for name in stage.routers.daemons}
     async with AsyncExitStack() as captures:
         for name, file in files.items():
             capture_filter = (
@@ -279,16 +277,16 @@ def _next_hops(attempt: Attempt, connections: Sequence[Connection]) -> list[str]
 
 async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
     """Count which nodes get the connections to a Service with a Pod on every node."""
-    async with _local_service(stage, "bgp-ecmp") as (fabric, address):
+    async with _local_service(stage, "bgp-ecmp") as address:
         stage.client.stop()
         nodes = {pod["name"]: pod["node"] for pod in stage.pods(GRACEFUL)}
         for index in range(1, runs + 1):
             began = time.monotonic()
-            before = {name: _forwarded(stage, name) for name in fabric.routers}
+            before = {name: _forwarded(stage, name) for name in stage.routers.daemons}
             output = stage.run_on(
                 "client", "curl", "-s", "-H", "Connection: close", f"http://{address}/hostname?[1-{CONNECTIONS}]", "-w", "\\n"
             )
-            packets = {name: _forwarded(stage, name) - before[name] for name in fabric.routers}
+            packets = {name: _forwarded(stage, name) - before[name] for name in stage.routers.daemons}
             yield EcmpDistribution(
                 run=index,
                 address=address,
@@ -301,29 +299,28 @@ async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
 
 
 @asynccontextmanager
-async def _local_service(stage: Stage, name: str) -> AsyncIterator[tuple[BgpStage, str]]:
-    """Yield the routers and the IP of a Service under load, with externalTrafficPolicy Local and a Pod on every node."""
+async def _local_service(stage: Stage, name: str) -> AsyncIterator[str]:
+    """Run the routers, and yield the IP of a Service under load, with externalTrafficPolicy Local and a Pod on every node."""
     await add_graceful(stage)
     spec = {"selector": {"app": GRACEFUL}, "externalTrafficPolicy": "Local"}
     try:
-        async with peered(stage) as fabric, service_under_load(fabric, name, **spec) as address:
-            yield fabric, address
+        async with peered(stage), service_under_load(stage, name, **spec) as address:
+            yield address
     finally:
         await remove_graceful(stage)
 
 
 @asynccontextmanager
-async def service_under_load(fabric: BgpStage, name: str, **spec: object) -> AsyncIterator[str]:
+async def service_under_load(stage: Stage, name: str, **spec: object) -> AsyncIterator[str]:
     """Create a routed Service, send requests to it within the context, and yield its IP."""
-    async with fabric.stage.service(name, FROM_POOL, **spec) as address, under_load(fabric, address):
+    async with stage.service(name, FROM_POOL, **spec) as address, under_load(stage, address):
         yield address
 
 
 @asynccontextmanager
-async def under_load(fabric: BgpStage, address: str) -> AsyncIterator[None]:
+async def under_load(stage: Stage, address: str) -> AsyncIterator[None]:
     """Once all nodes serve the IP, send 200 requests per second within the context."""
-    stage = fabric.stage
-    await fabric.settled(address)
+    await stage.routers.settled(address)
     stage.client.start(address, every_s=EVERY_S, limit_s=LIMIT_S)
     try:
         await stage.client.steady()
@@ -339,15 +336,15 @@ async def _attempts(stage: Stage, began: float) -> Sequence[Attempt]:
     return sorted((one for one in stage.client.attempts if began <= one.start <= quiet), key=lambda one: one.start)
 
 
-async def restarted(fabric: BgpStage, address: str, node: str, pid: int) -> None:
+async def restarted(stage: Stage, address: str, node: str, pid: int) -> None:
     """Wait until a node has a new speaker process with all its sessions, and the routers forward to it again."""
 
     async def back() -> bool:
-        if fabric.stage.speakers().get(node, pid) == pid:
+        if stage.speakers().get(node, pid) == pid:
             return False
-        status = (await fabric.stage.speaker_statuses()).get(node)
+        status = (await stage.speaker_statuses()).get(node)
         up = [peer["up"] for peer in status["bgp"]["peers"].values()] if status else []
-        return len(up) == len(fabric.routers) and all(up) and fabric.by_all(address)
+        return len(up) == len(stage.routers.daemons) and all(up) and stage.routers.by_all(address)
 
     await until(back, f"both routers to forward to {node} again")
 

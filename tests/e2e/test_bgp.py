@@ -18,7 +18,7 @@ import pytest
 
 from lab.faults.model import ApiStop
 from lab.harness import events
-from lab.harness.bgp_stage import peered
+from lab.harness.peering import peered
 from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.observation import daemons
@@ -359,13 +359,13 @@ async def test_no_request_fails_while_speakers_are_restarted_and_a_dead_node_is_
     patient = Bfd(interval_ms=300, multiplier=20)
     async with (
         Stage.opened(routed.paths) as stage,
-        peered(stage, bfd=patient) as behind,
-        bgp.service_under_load(behind, "restarted") as address,
+        peered(stage, bfd=patient),
+        bgp.service_under_load(stage, "restarted") as address,
     ):
-        restart = await bgp.restart_speakers(behind, address, 1)
+        restart = await bgp.restart_speakers(stage, address, 1)
         assert restart.requests > 10
         assert restart.failed == ()
-        death = await bgp.kill_node(behind, address, 1)
+        death = await bgp.kill_node(stage, address, 1)
         assert death.routed.keys() == {"r1", "r2"}
         assert death.failed < death.requests
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from lab.harness import events
-from lab.harness.bgp_stage import FROM_POOL, peered
+from lab.harness.peering import FROM_POOL, peered
 from lab.harness.site import SYSTEM
 from lab.harness.stage import Stage
 from lab.routers import fabric

@@ -26,7 +26,7 @@ from lab.bench.support.labs import fresh_lab
 from lab.bench.support.table import Report, spread
 from lab.cluster import downloads
 from lab.harness import events
-from lab.harness.bgp_stage import FROM_POOL, BgpStage, peered
+from lab.harness.peering import FROM_POOL, peered
 from lab.harness.stage import NAMESPACE, Stage
 from lab.network import netns, topology
 from lab.network.setns import inside
@@ -159,14 +159,14 @@ async def rolling_restart(report: Report, stage: Stage, runs: int) -> None:
 async def speaker_death(report: Report, stage: Stage, runs: int) -> None:
     """SIGKILL a speaker, without graceful restart."""
     took = []
-    async with peered(stage) as fabric, bgp.service_under_load(fabric, "bgp-speaker-death") as address:
+    async with peered(stage), bgp.service_under_load(stage, "bgp-speaker-death") as address:
         node = stage.topology.nodes[0]
         for _ in range(runs):
             pid = stage.speakers()[node.name]
             began = await asyncio.to_thread(events.kill_speaker, stage, node.name)
-            gone = await fabric.routed(address, fabric.every_node - {str(node.ip)}, after=began)
+            gone = await stage.routers.routed(address, stage.routers.every_node - {str(node.ip)}, after=began)
             took.append(1000 * (gone["r2"] - began))
-            await bgp.restarted(fabric, address, node.name, pid)
+            await bgp.restarted(stage, address, node.name, pid)
     report.add(
         f"speaker killed with -9 -> its routes gone at BIRD, {runs} runs", spread(took, "ms"), "<= 50 ms", key="speaker_death"
     )
@@ -174,13 +174,13 @@ async def speaker_death(report: Report, stage: Stage, runs: int) -> None:
 
 async def crowd(report: Report, stage: Stage, _: int) -> None:
     """1,000 Services, with four sessions for each speaker."""
-    async with peered(stage, bfd=Bfd(300, 3), twice=True, addresses="198.19.0.0/21") as fabric:
-        bird, sessions = fabric.routers["r2"], 2 * len(stage.topology.nodes)
+    async with peered(stage, bfd=Bfd(300, 3), twice=True, addresses="198.19.0.0/21"):
+        bird, sessions = stage.routers.daemons["r2"], 2 * len(stage.topology.nodes)
         created = await _create(stage, CROWD)
         await _until(lambda: _count(bird) == sessions * CROWD, f"{CROWD} routes in each of {sessions} sessions")
         took = time.monotonic() - created
         report.add(f"{CROWD} Services, last create -> all routes from 3 nodes", f"{took:.2f} s", "<= 2 s", key="crowd_s")
-        restarts = [await _restart(fabric, bird) for _ in range(RESTARTS)]
+        restarts = [await _restart(stage, bird) for _ in range(RESTARTS)]
         report.add(
             f"speaker started -> its {CROWD} routes at BIRD, {RESTARTS} runs",
             spread(restarts, "s"),
@@ -203,9 +203,9 @@ async def _create(stage: Stage, count: int) -> float:
     return time.monotonic()
 
 
-async def _restart(fabric: BgpStage, bird: Daemon) -> float:
+async def _restart(stage: Stage, bird: Daemon) -> float:
     """Restart a speaker; return the seconds from its process start until the router has all its routes."""
-    stage, node = fabric.stage, fabric.stage.topology.nodes[0]
+    node = stage.topology.nodes[0]
     await asyncio.to_thread(events.stop_speaker, stage, node.name)
     pid = stage.speakers()[node.name]
     await _until(lambda: _count(bird, node.name) == CROWD, f"{CROWD} routes from {node.name}")

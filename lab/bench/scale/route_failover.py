@@ -25,8 +25,8 @@ from lab.bench.support.documents import Document, endpoint_slice
 from lab.bench.support.labs import fresh_lab
 from lab.bench.support.table import Report
 from lab.cluster import downloads
-from lab.harness import bgp_stage, events
-from lab.harness.bgp_stage import FROM_POOL, POOL
+from lab.harness import events, peering
+from lab.harness.peering import FROM_POOL, POOL
 from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.observation import process_stats
@@ -181,7 +181,7 @@ async def _measure(stage: Stage, sizes: list[int], report: Report) -> None:
     await products.install_in_lab(stage, "default")
     routers = stage.topology.routers
     stage.set_routers(fabric.configurations(stage.topology, kinds=[Kind.BIRD] * len(routers)))
-    stage.configure(bgp_stage.objects(routers, None, twice=False, addresses=ADDRESSES))
+    stage.configure(peering.objects(routers, None, twice=False, addresses=ADDRESSES))
     services = Services(stage)
     first = await services.add_local("first")
     smallest_s = None

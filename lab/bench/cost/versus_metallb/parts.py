@@ -20,7 +20,7 @@ from lab.bench.support import arp
 from lab.bench.support.watches import STATES, Addresses, Writes, following
 from lab.clients import arping
 from lab.harness import events
-from lab.harness.bgp_stage import peered
+from lab.harness.peering import peered
 from lab.harness.stage import Stage
 from lab.network.topology import CLIENT
 from lab.observation import process_stats
@@ -163,8 +163,8 @@ async def routed(run: Run) -> None:
     stage, address, _, found = run
     routes = [one async for one in bgp.first_route(stage, FIRST_ROUTES, bfd=None)]
     found["route_ms"] = 1000 * median(one.routed[ROUTER] for one in routes)
-    async with peered(stage, bfd=None) as fabric:
-        router, before, lost = fabric.routers[ROUTER], stage.speakers(), set[str]()
+    async with peered(stage, bfd=None):
+        router, before, lost = stage.routers.daemons[ROUTER], stage.speakers(), set[str]()
 
         def back() -> bool:
             now = router.sessions()
