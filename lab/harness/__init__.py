@@ -20,7 +20,7 @@ The lab:
 * `Cluster` of lab.cluster.handle is a running lab of either kind, with the usual waits. Derive from it for a set of Services
   of your own. site.py puts metallb-py and Services into it.
 * stage.py: `Stage` is a `Cluster` for asynchronous code, with web servers and a client. peering.py adds routers.
-* testbed.py: `Testbed` is a site with containers, and with a Service for each path that traffic can take.
+* testbed.py: `Testbed` is a set of Services in a cluster with containers, one for each path that traffic can take.
 
 The events:
 

@@ -151,12 +151,12 @@ def test_forbidden_connections_stay_forbidden_through_a_move_a_failover_and_a_re
             assert all(attempts[name] > before[name] for name in paths)
 
         wait_until_served(by_victim=True)
-        with events.exclude(site, victim):
+        with events.exclude(cluster, victim):
             wait_until_served(by_victim=False)
         wait_until_served(by_victim=True)
         assert not successes, "in a move"
 
-        with events.reboot(site, victim):
+        with events.reboot(cluster, victim):
             wait_until_served(by_victim=False)
             assert not successes, "in a failover"
         site.wait_ready()
@@ -206,7 +206,7 @@ def test_large_transfers_survive_a_move_and_its_return(site):
     # With 24, some lead through the tunnel to another node's Pod, and some do not.
     with ExitStack() as opened:
         connections = [opened.enter_context(connect()) for _ in range(24)]
-        with events.exclude(site, first):
+        with events.exclude(cluster, first):
             transfer_until_moved(to_first=False)
             connections += [opened.enter_context(connect()) for _ in range(8)]
         transfer_until_moved(to_first=True)

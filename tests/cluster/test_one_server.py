@@ -63,7 +63,7 @@ def reboot_server(bed):
     """Return when the API server starts."""
     cluster = bed.cluster
     with cluster.component(SERVER, "kube-apiserver").disabled():
-        with cluster.hosts[SERVER].own_uptime(), events.power_off(bed, SERVER):
+        with cluster.hosts[SERVER].own_uptime(), events.power_off(cluster, SERVER):
             time.sleep(OFF_S)
         time.sleep(API_SERVER_LATE_S)
 

@@ -21,7 +21,7 @@ def prepare(bed: Testbed) -> None:
     """Leave BGP as the only protocol, and let the router hash as a separate machine would."""
     bed.cluster.user.delete("Service", "web", namespace="default")
     bed.cluster.kubectl("delete", "l2advertisement/default", "--namespace", NAMESPACE)
-    bed.hash_by_headers(bed.topology.routers[0].name)
+    bed.cluster.hash_by_headers(bed.cluster.topology.routers[0].name)
 
 
 def settle(bed: Testbed) -> None:

@@ -52,7 +52,7 @@ class Testbed(testbed.Testbed):
         super().__init__(cluster, targets)
         self.power_cut_at = math.inf
         for source in UDP_SOURCES:
-            self.ip(CLIENT, f"address add {source}/24 dev eth0")
+            self.cluster.ip(CLIENT, f"address add {source}/24 dev eth0")
         if "nic" in self._pools:
             self._add_service_network()
 
@@ -80,7 +80,7 @@ class Testbed(testbed.Testbed):
         # The kubelet delays every restart of a container but the first. New Pods have neither back-off.
         has_backoff = self.backing_off() or (unrestarted and self._has_restarted_speaker(self.victim))
         if has_backoff:
-            events.replace_all_speakers(self)
+            events.replace_all_speakers(self.cluster)
             wait_for(lambda: not self.backing_off(), "the speakers to use their configured profile", retry=CommandError)
 
     def save_logs(self) -> None:
@@ -93,7 +93,7 @@ class Testbed(testbed.Testbed):
     def udp_flows(self, targets: Collection[str]) -> Connections:
         """Return steady flows to these UDP targets. A flow that reaches another Pod, or gets no reply, is not reopened."""
         return Connections(
-            self.topology,
+            self.cluster.topology,
             self.asked(targets),
             count=UDP_FLOWS,
             sources=UDP_SOURCES,
@@ -105,7 +105,7 @@ class Testbed(testbed.Testbed):
     @contextmanager
     def power_cut(self) -> Iterator[float]:
         """Keep the victim without power; yield the time from which it sends nothing."""
-        with events.reboot(self, self.victim) as self.power_cut_at:
+        with events.reboot(self.cluster, self.victim) as self.power_cut_at:
             yield self.power_cut_at
         if "nic" in self._pools:
             self._connect_service_nic(self.victim)
@@ -117,13 +117,15 @@ class Testbed(testbed.Testbed):
         switch_port = f"{SECOND_PORT}{name}"
         last_octet = machine.ip.packed[-1]
         self.cluster.run(SWITCH, "ip", "link", "delete", switch_port, check=False)
-        self.ip(SWITCH, f"link add {switch_port} master br1 up type veth peer name eth1 address {machine.mac} netns {netns}")
-        self.ip(name, f"address add {NETWORKS['nic']}.{last_octet}/24 dev eth1")
-        self.ip(name, "link set eth1 up")
+        self.cluster.ip(
+            SWITCH, f"link add {switch_port} master br1 up type veth peer name eth1 address {machine.mac} netns {netns}"
+        )
+        self.cluster.ip(name, f"address add {NETWORKS['nic']}.{last_octet}/24 dev eth1")
+        self.cluster.ip(name, "link set eth1 up")
 
     def _add_service_network(self) -> None:
         """Connect the client and all nodes to a second switch, and announce the pool `nic` only there."""
-        self.ip(SWITCH, "link add br1 up type bridge")
+        self.cluster.ip(SWITCH, "link add br1 up type bridge")
         for name in (CLIENT, *self.cluster.nodes):
             self._connect_service_nic(name)
         self.cluster.apply(

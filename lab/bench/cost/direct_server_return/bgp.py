@@ -49,7 +49,7 @@ def power(bed: Testbed) -> Values:
     bed.wait_calm()
     settle(bed)
     targets = bed.asked(WEB_TARGETS)
-    with Client(bed.topology) as client:
+    with Client(bed.cluster.topology) as client:
         held = client.keep_open(targets, open_s=TIMEOUT_S, count=HELD, every_s=1)
         held.confirm()
         client.start(*targets, every_s=1 / CONNECTIONS_PER_S, limit_s=TIMEOUT_S)
@@ -97,7 +97,7 @@ def _annotate(bed: Testbed, services: Collection[str], value: str) -> None:
 
 def _new_speakers_mib(bed: Testbed, ips_with_shares: Collection[str]) -> list[float]:
     """The speakers are replaced, because a process keeps memory that it once needed."""
-    events.replace_all_speakers(bed)
+    events.replace_all_speakers(bed.cluster)
     wait_for(lambda: bed.on_usual_nodes(WITHOUT), "routes through all nodes")
     wait_for_shares(bed, ips_with_shares)
     time.sleep(SETTLE_S)

@@ -70,7 +70,7 @@ def packets(bed: Testbed) -> Values:
     with bed.udp_flows(targets) as udp, ExitStack() as stack:
         udp.confirm()
         for node, pid in _pods(bed, "udp-echo"):
-            stack.enter_context(overlap.stopped(bed, node, pid))
+            stack.enter_context(overlap.stopped(bed.cluster, node, pid))
         took_s = defaultdict[tuple[str, str], list[float]](list)
         for target in list(targets) * 10 * ROUNDS:
             for flow in udp.open(target):
@@ -106,7 +106,7 @@ def power(bed: Testbed) -> Values:
     _settle(bed)
     ips = {target: bed.ips[target] for kind in KINDS for target in both(bed, kind)}
     client = bed.cluster.topology.machine(CLIENT).ip
-    with Connections(bed.topology, bed.asked(ips), open_s=1, count=HELD, every_s=1) as held:
+    with Connections(bed.cluster.topology, bed.asked(ips), open_s=1, count=HELD, every_s=1) as held:
         held.confirm()
         ports = {name: [connection.source_port for connection in held.open(name)] for name in ips}
         peers = {app: _peers(bed, app) for app in ("web", "ingress")}
@@ -136,7 +136,7 @@ def _peers(bed: Testbed, app: str) -> dict[str, str]:
 
 def _pods(bed: Testbed, app: str) -> Iterator[tuple[str, int]]:
     """Yield the node and the PID of each container of an app."""
-    for pod in bed.pods(f"{app}-"):
+    for pod in bed.cluster.pods(f"{app}-"):
         yield from ((pod["node"], pid) for pid in pod["pids"].values())
 
 

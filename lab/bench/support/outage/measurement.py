@@ -77,7 +77,9 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
     bed.wait_calm(unrestarted=name == "killed")
     with (
         bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,
-        Connections(bed.topology, bed.asked(name for name in targets if name != DNS), open_s=scenario.timeout_s) as held,
+        Connections(
+            bed.cluster.topology, bed.asked(name for name in targets if name != DNS), open_s=scenario.timeout_s
+        ) as held,
         bed.udp_flows([name + UDP for name in targets if name + UDP in bed.ips]) as udp,
     ):
         predicted = what_if(bed, targets) if scenario.asks_what_if else {}
@@ -120,7 +122,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
                     breaks=causes(unanswered[target], bed.placement, bed.power_cut_at) if backend else {},
                     marked_s=backend.marked_s() if backend else None,
                     dropped_s=backend.dropped_s if backend else None,
-                    cni=bed.topology.cni,
+                    cni=bed.cluster.topology.cni,
                     policies=bed.has_policies,
                     predicted=predicted.get(target),
                 )

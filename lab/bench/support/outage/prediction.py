@@ -28,7 +28,7 @@ def what_if(bed: Testbed, targets: Collection[str]) -> dict[str, float | str]:
     answer = bed.cluster.lbctl("what-if", f"node/{bed.victim}", "--output=json")
     if not answer.stdout:
         raise LabError(f"lbctl what-if failed: {answer.stderr}")
-    with (bed.paths.logs / "what-if.log").open("a", encoding="utf-8") as log:
+    with (bed.cluster.paths.logs / "what-if.log").open("a", encoding="utf-8") as log:
         log.write(answer.stdout)
     rows = {row["name"]: row for row in json.loads(answer.stdout)["outages"]}
     outages: dict[str, float | str] = {}

@@ -52,9 +52,9 @@ class RoutedTestbed(Testbed):
         """Also wait until the options are in effect, so that no run is credited to one that was off."""
         super().wait_calm(unrestarted=unrestarted)
         if self._bfd_and_graceful_restart:
-            wait_for(lambda: not self.missing_sessions(), "the BGP and BFD sessions")
+            wait_for(lambda: not self.cluster.missing_sessions(), "the BGP and BFD sessions")
         if self._route_failover:
-            wait_for(self.all_send_one_med, "the MED")
+            wait_for(self.cluster.all_send_one_med, "the MED")
         if self._direct_return or self._route_failover:
             for node in self.cluster.nodes:
                 self._wait_sharing(node)
@@ -69,9 +69,9 @@ class RoutedTestbed(Testbed):
                 pods.add(pod)
             return len(pods) == len(self.cluster.nodes)
 
-        self.ip(CLIENT, f"route add {ip} via {self.cluster.topology.node(node).ip}")
+        self.cluster.ip(CLIENT, f"route add {ip} via {self.cluster.topology.node(node).ip}")
         wait_for(all_pods_answered, f"direct server return through {node}", timeout_s=60)
-        self.ip(CLIENT, f"route delete {ip}")
+        self.cluster.ip(CLIENT, f"route delete {ip}")
 
     def _add_router(self) -> None:
         cluster = self.cluster

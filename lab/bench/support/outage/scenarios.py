@@ -61,13 +61,13 @@ AFTER_RETURN_S: Final = 180
 
 @contextmanager
 def _power_cut_without_api_server(bed: Testbed) -> Iterator[None]:
-    with events.isolate(bed, [CONTROL_PLANE]), bed.power_cut():
+    with events.isolate(bed.cluster, [CONTROL_PLANE]), bed.power_cut():
         yield
 
 
 @contextmanager
 def _kube_proxy_hangs(bed: Testbed) -> Iterator[None]:
-    with events.stall_kube_proxy(bed, bed.victim):
+    with events.stall_kube_proxy(bed.cluster, bed.victim):
         _rolling_update("web", bed)
         yield
 
@@ -85,32 +85,32 @@ def _slow_proxy(bed: Testbed) -> None:
     kubelet.pause()
     cluster.kubectl("patch", *pods, "--subresource=status", "--patch", not_ready)
     time.sleep(PROXY_LAG_S)
-    with events.stall_kube_proxy(bed, bed.victim):
+    with events.stall_kube_proxy(cluster, bed.victim):
         kubelet.resume()
         cluster.kubectl("wait", *pods, "--for=condition=Ready")
         time.sleep(PROXY_LAG_S)
 
 
 def _interruption(seconds: float, bed: Testbed, *, keeps_carrier: bool = True) -> None:
-    events.interrupt_link(bed, bed.victim, seconds, keeps_carrier=keeps_carrier)
+    events.interrupt_link(bed.cluster, bed.victim, seconds, keeps_carrier=keeps_carrier)
 
 
 @contextmanager
 def _slow_link(bed: Testbed) -> Iterator[None]:
-    with events.delay(bed, bed.victim, 300):
+    with events.delay(bed.cluster, bed.victim, 300):
         time.sleep(SLOW_S)
-        with events.delay(bed, bed.victim, 1):  # This lets the frames arrive that are on their way.
+        with events.delay(bed.cluster, bed.victim, 1):  # This lets the frames arrive that are on their way.
             yield
 
 
 def _node_reboot(bed: Testbed) -> None:
-    shutdown = events.power_off(bed, bed.victim, halt_s=SHUTDOWN_S, kube_proxy_late_s=PROXY_LATE_S)
+    shutdown = events.power_off(bed.cluster, bed.victim, halt_s=SHUTDOWN_S, kube_proxy_late_s=PROXY_LATE_S)
     with bed.cluster.hosts[bed.victim].own_uptime(), shutdown:
         time.sleep(OFF_S)
 
 
 def _server_reboot(bed: Testbed) -> None:
-    shutdown = events.power_off(bed, bed.victim, halt_s=SHUTDOWN_S, embedded_s=K3S_EXITS_S)
+    shutdown = events.power_off(bed.cluster, bed.victim, halt_s=SHUTDOWN_S, embedded_s=K3S_EXITS_S)
     with bed.cluster.hosts[bed.victim].own_uptime(), shutdown:
         time.sleep(OFF_S)
 
@@ -121,17 +121,17 @@ def _server_power_cut(bed: Testbed) -> None:
 
 
 def _speaker_killed(bed: Testbed) -> None:
-    events.kill_speaker(bed, bed.victim)
+    events.kill_speaker(bed.cluster, bed.victim)
     bed.cluster.wait_installed()
 
 
 def _rolling_update(workload: str, bed: Testbed, namespace: str = "default") -> None:
-    events.update(bed, workload, namespace=namespace)
+    events.update(bed.cluster, workload, namespace=namespace)
     bed.cluster.wait_installed(namespace)
 
 
 def _maintenance(bed: Testbed) -> None:
-    with events.exclude(bed, bed.victim):
+    with events.exclude(bed.cluster, bed.victim):
         wait_for(lambda: all(bed.victim not in nodes for nodes in bed.entry_nodes().values()), "the IPs to move")
         time.sleep(MAINTENANCE_S)
 
@@ -206,12 +206,14 @@ SCENARIOS: Final = {
     ),
     "kube-proxy": _lasting("kube-proxy hangs, then the Pods are replaced", _kube_proxy_hangs, EACH_NODE),
     "forwarding": _lasting(
-        "a node stops forwarding", lambda bed: events.stop_forwarding(bed, bed.victim), ("l2-local", *EACH_NODE, *BGP)
+        "a node stops forwarding", lambda bed: events.stop_forwarding(bed.cluster, bed.victim), ("l2-local", *EACH_NODE, *BGP)
     ),
-    "carrier": _lasting("a service NIC loses carrier", lambda bed: events.cut_second_link(bed, bed.victim), EACH_SERVICE_NIC),
+    "carrier": _lasting(
+        "a service NIC loses carrier", lambda bed: events.cut_second_link(bed.cluster, bed.victim), EACH_SERVICE_NIC
+    ),
     "switch-port": _lasting(
         "a service NIC's switch port passes nothing",
-        lambda bed: events.cut_second_link(bed, bed.victim, keeps_carrier=True),
+        lambda bed: events.cut_second_link(bed.cluster, bed.victim, keeps_carrier=True),
         EACH_SERVICE_NIC,
     ),
     "no-api": _ours_only("a node loses power, and no API server is left", _power_cut_without_api_server, EACH_NODE),
