@@ -23,11 +23,12 @@ from lab.bench.support.host_load import HostLoad
 from lab.bench.support.labs import fresh_lab
 from lab.bench.support.products import COMPARED, COMPONENTS, install_in_lab, require
 from lab.bench.support.table import by_column
-from lab.bench.support.testbed import CLEAN_S, has_recovered, shows_backoff
+from lab.bench.support.testbed import CLEAN_S, has_recovered
 from lab.clients.kubectl import CommandError
 from lab.cluster import downloads
 from lab.cluster.handle import Cluster
 from lab.harness import events
+from lab.harness.backoff import shows_backoff
 from lab.harness.client import Client, Traffic, clean_for_s
 from lab.harness.site import SYSTEM, usual_owner
 from lab.harness.stage import Stage

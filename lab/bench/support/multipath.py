@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import Collection
 from typing import Final
 
-from lab.bench.support.testbed import Testbed
 from lab.cluster.handle import NAMESPACE
-from lab.harness.testbed import DIRECT
+from lab.harness.testbed import DIRECT, Testbed
 from lab.observation import daemons
 from lab.waiting import wait_for
 

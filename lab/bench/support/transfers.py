@@ -11,8 +11,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
 
-from lab.bench.support.testbed import Testbed
 from lab.cluster.handle import Cluster
+from lab.harness.testbed import Testbed
 from lab.network.setns import inside
 from lab.network.topology import CLIENT, SWITCH
 from lab.paths import LabError

@@ -14,9 +14,9 @@ from typing import Final
 from lab.bench.cost.direct_server_return import bgp, layer2
 from lab.bench.support import arguments, labs, multipath, products, transfers
 from lab.bench.support.table import Samples
-from lab.bench.support.testbed import Testbed
+from lab.bench.support.testbed import add_udp_sources, save_logs
 from lab.cluster import downloads
-from lab.harness.testbed import DIRECT
+from lab.harness.testbed import DIRECT, Testbed
 
 DOWNLOAD: Final = downloads.for_cluster
 
@@ -61,12 +61,13 @@ def _testbed(product: str, options: argparse.Namespace) -> Iterator[Testbed]:
         if product != products.METALLB:
             targets += [DIRECT + target for target in targets]
         bed = Testbed(cluster, targets)
+        add_udp_sources(cluster)
         if options.bgp:
             multipath.prepare(bed)
         try:
             yield bed
         finally:
-            bed.save_logs()
+            save_logs(cluster)
 
 
 def _column(product: str, target: str) -> str:

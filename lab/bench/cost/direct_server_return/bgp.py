@@ -13,12 +13,11 @@ from typing import Final
 
 from lab.bench.cost.direct_server_return.layer2 import HELD, POWER_OFF_S, Values, both
 from lab.bench.support.multipath import WEB_TARGETS, WITHOUT, settle, wait_for_shares
-from lab.bench.support.testbed import Testbed
 from lab.bench.support.transfers import download, limited_links, throughput_mbit, upload
 from lab.harness import events
 from lab.harness.client import Client
 from lab.harness.site import load_balancer
-from lab.harness.testbed import DIRECT, TARGETS, TIMEOUT_S
+from lab.harness.testbed import DIRECT, TARGETS, TIMEOUT_S, Testbed
 from lab.observation.process_stats import rss_mib
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN

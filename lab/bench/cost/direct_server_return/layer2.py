@@ -12,11 +12,11 @@ from functools import partial
 from statistics import mean, median
 from typing import Final
 
-from lab.bench.support.testbed import Testbed
+from lab.bench.support.testbed import udp_flows
 from lab.bench.support.transfers import connect, download, limited, post, throughput_mbit
 from lab.harness import overlap
 from lab.harness.connections import Connections
-from lab.harness.testbed import DIRECT, TARGETS, UDP
+from lab.harness.testbed import DIRECT, TARGETS, UDP, Testbed
 from lab.network.setns import inside
 from lab.network.topology import CLIENT
 
@@ -67,7 +67,7 @@ def packets(bed: Testbed) -> Values:
     """Time send() for a datagram to a paused Pod. All nodes share one kernel, which carries it to the Pod within that call."""
     _settle(bed)
     targets = both(bed, "l2-local" + UDP)
-    with bed.udp_flows(targets) as udp, ExitStack() as stack:
+    with udp_flows(bed, targets) as udp, ExitStack() as stack:
         udp.confirm()
         for node, pid in _pods(bed, "udp-echo"):
             stack.enter_context(overlap.stopped(bed.cluster, node, pid))

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 
-from lab.bench.support.testbed import Testbed
 from lab.cluster import stacked
+from lab.harness.testbed import Testbed
 
 
 class DeadBackend:

@@ -14,11 +14,11 @@ from lab.bench.support.host_load import HostLoad
 from lab.bench.support.outage.dead_backend import DeadBackend
 from lab.bench.support.outage.prediction import what_if
 from lab.bench.support.outage.scenarios import SCENARIOS, Scenario
-from lab.bench.support.testbed import CLEAN_S, Testbed, has_recovered
+from lab.bench.support.testbed import CLEAN_S, has_recovered, udp_flows
 from lab.cluster import stacked
 from lab.harness.client import Traffic, clean_for_s
 from lab.harness.connections import MOVED, Connection, Connections
-from lab.harness.testbed import DNS, RATE, UDP
+from lab.harness.testbed import DNS, RATE, UDP, Testbed
 from lab.network.topology import Cni
 from lab.paths import LabError
 
@@ -80,7 +80,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
         Connections(
             bed.cluster.topology, bed.asked(name for name in targets if name != DNS), open_s=scenario.timeout_s
         ) as held,
-        bed.udp_flows([name + UDP for name in targets if name + UDP in bed.ips]) as udp,
+        udp_flows(bed, [name + UDP for name in targets if name + UDP in bed.ips]) as udp,
     ):
         predicted = what_if(bed, targets) if scenario.asks_what_if else {}
         held.confirm()

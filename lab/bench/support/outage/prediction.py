@@ -6,8 +6,7 @@ import json
 from collections.abc import Collection
 from typing import Final
 
-from lab.bench.support.testbed import Testbed
-from lab.harness.testbed import TWO_TIERS
+from lab.harness.testbed import TWO_TIERS, Testbed
 from lab.paths import LabError
 
 _INGRESSES: Final = {"ingress": "backend", TWO_TIERS: "frontend"}

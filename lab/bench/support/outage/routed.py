@@ -15,10 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from config.rules import ROUTE_FAILOVER
-from lab.bench.support.testbed import Testbed
 from lab.clients.kubectl import custom_resource
 from lab.cluster.handle import NAMESPACE, Cluster
-from lab.harness.testbed import BFD_MS, address_pool, bfd_profile, bgp_peer
+from lab.harness.testbed import BFD_MS, Testbed, address_pool, bfd_profile, bgp_peer
 from lab.network.topology import CLIENT
 from lab.routers import fabric
 from lab.routers.model import Bfd, Kind

@@ -15,8 +15,9 @@ from lab.bench.support.outage import report
 from lab.bench.support.outage.measurement import Result, measure
 from lab.bench.support.outage.routed import RoutedTestbed
 from lab.bench.support.outage.scenarios import LAYOUTS, SCENARIOS
-from lab.bench.support.testbed import Testbed
+from lab.bench.support.testbed import add_udp_sources, save_logs
 from lab.clients.kubectl import CommandError
+from lab.harness.testbed import Testbed
 from lab.network.topology import Cni
 from lab.paths import LabError
 
@@ -44,13 +45,14 @@ def make(
     while scenarios:
         with fresh_cluster(product, saved.parent, proxy_mode=proxy_mode, cni=cni, **LAYOUTS[layout]) as cluster:
             bed = RoutedTestbed(cluster, targets, product) if layout == "routed" else Testbed(cluster, sorted(targets))
+            add_udp_sources(cluster)
             try:
                 if policies:
                     bed.deny_by_default()
                 while scenarios:
                     _record(bed, product, scenarios.pop(0), proxy_mode, saved)
             except (LabError, CommandError) as error:
-                bed.save_logs()
+                save_logs(cluster)
                 print(f"{product}: a run failed: {error}; logs are in {cluster.paths.logs}", file=sys.stderr)
                 complete = False
     return complete
@@ -59,7 +61,7 @@ def make(
 def _record(bed: Testbed, product: str, name: str, proxy_mode: str, saved: Path) -> None:
     began = time.monotonic()
     results = measure(bed, product, name, proxy_mode)
-    bed.save_logs()
+    save_logs(bed.cluster)
     with saved.open("ab") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         file.write(msgspec.json.Encoder().encode_lines(results))

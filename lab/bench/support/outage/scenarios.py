@@ -10,11 +10,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from lab.bench.support.testbed import Testbed
 from lab.cluster.handle import NAMESPACE
 from lab.cluster.stacked import Role
 from lab.harness import events
-from lab.harness.testbed import DNS, NGINX, TIMEOUT_S, TWO_TIERS
+from lab.harness.testbed import DNS, NGINX, TIMEOUT_S, TWO_TIERS, Testbed
 from lab.network.topology import CONTROL_PLANE
 from lab.waiting import wait_for
 
