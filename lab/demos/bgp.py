@@ -43,7 +43,8 @@ async def _show_routes(stage: Stage, reporter: Reporter) -> str:
     await stage.routers.settled(address)
     for name, router in stage.routers.daemons.items():
         reporter.print(f"{name}# {SUMMARY[router.router.kind]}\n{router.query(SUMMARY[router.router.kind]).strip()}")
-        reporter.print(f"{name}$ ip route show {address}\n{stage.run_on(name, 'ip', 'route', 'show', address)}")
+        route = stage.run(name, "ip", "route", "show", address, check=False)
+        reporter.print(f"{name}$ ip route show {address}\n{route}")
     await show_page(stage, reporter, address)
     return address
 

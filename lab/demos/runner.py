@@ -140,7 +140,8 @@ async def curl_until(stage: Stage, words: list[str], good: Callable[[str], bool]
 
     def poll() -> str | None:
         nonlocal seen
-        seen = stage.run_on("client", "curl", "--silent", "--show-error", "--max-time", "2", *words)
+        done = stage.execute("client", "curl", "--silent", "--show-error", "--max-time", "2", *words)
+        seen = done.stdout or done.stderr
         return seen if good(seen) else None
 
     try:

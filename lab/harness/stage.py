@@ -187,11 +187,6 @@ class Stage(Cluster):
 
         return await until(poll, f"one speaker that announces {service}")
 
-    def run_on(self, machine: str, *command: str) -> str:
-        """Run a command on a host; return its standard output, or else its standard error."""
-        done = self.execute(machine, *command)
-        return done.stdout or done.stderr
-
     def lines(self, daemon: str, *, after: float) -> list[timeline.TimelineEvent]:
         """Return the log lines of a daemon's Pods since `after`, in time order."""
         files = timeline.log_files(self.paths.logs, self.paths.hosts, f"{SYSTEM}_{daemon}-*")

@@ -283,9 +283,8 @@ async def ecmp(stage: Stage, runs: int) -> AsyncIterator[EcmpDistribution]:
         for index in range(1, runs + 1):
             began = time.monotonic()
             before = {name: _forwarded(stage, name) for name in stage.routers.daemons}
-            output = stage.run_on(
-                "client", "curl", "-s", "-H", "Connection: close", f"http://{address}/hostname?[1-{CONNECTIONS}]", "-w", "\\n"
-            )
+            urls = f"http://{address}/hostname?[1-{CONNECTIONS}]"
+            output = stage.run("client", "curl", "-s", "-H", "Connection: close", urls, "-w", "\\n", check=False)
             packets = {name: _forwarded(stage, name) - before[name] for name in stage.routers.daemons}
             yield EcmpDistribution(
                 run=index,
@@ -351,7 +350,6 @@ async def restarted(stage: Stage, address: str, node: str, pid: int) -> None:
 
 def _forwarded(stage: Stage, router: str) -> int:
     """Return how many packets a host has forwarded (RFC 4293, ipSystemStatsOutForwDatagrams)."""
-    names, values = [
-        line.split() for line in stage.run_on(router, "cat", "/proc/net/snmp").splitlines() if line.startswith("Ip:")
-    ]
+    snmp = stage.run(router, "cat", "/proc/net/snmp", check=False)
+    names, values = [line.split() for line in snmp.splitlines() if line.startswith("Ip:")]
     return int(values[names.index("ForwDatagrams")])

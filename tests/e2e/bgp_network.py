@@ -255,11 +255,11 @@ async def network(lab: Lab) -> AsyncIterator[Network]:
         await stage.add_web_servers()
         for node in UNNUMBERED:
             far = f"to-{node}"
-            stage.run_on(
+            stage.execute(
                 node, "ip", "link", "add", "uplink", "up", "type", "veth", "peer", far, "netns", lab.topology.netns("r1")
             )
-            undo.callback(stage.run_on, node, "ip", "link", "delete", "uplink")
-            stage.run_on("r1", "ip", "link", "set", far, "up")
+            undo.callback(stage.execute, node, "ip", "link", "delete", "uplink")
+            stage.execute("r1", "ip", "link", "set", far, "up")
         control.call(lab.paths, "routers", routers=_routers(lab))
         undo.callback(control.call, lab.paths, "routers")
         data = {"username": "", "password": base64.b64encode(PASSWORD.encode()).decode()}

@@ -71,7 +71,7 @@ async def deploy(stage: Stage) -> None:
 
 
 def has_rules(stage: Stage) -> bool:
-    return "inet metallb-py\n" in stage.run_on(HERE, "nft", "list tables")
+    return "inet metallb-py\n" in stage.run(HERE, "nft", "list tables", check=False)
 
 
 async def pod_ips(stage: Stage, app: str) -> list[str]:

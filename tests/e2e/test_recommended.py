@@ -100,11 +100,11 @@ async def test_checks_use_no_external_ip_as_source_and_find_a_node_that_stops_fo
     others = [node for node in stage.nodes if node != owner]
     chain = f"chain out {{ type filter hook postrouting priority 200; ip saddr {service.address} counter; }};"
     for node in others:
-        stage.run_on(node, "nft", f"table inet sent {{ {chain} }}")
+        stage.execute(node, "nft", f"table inet sent {{ {chain} }}")
     await asyncio.sleep(2 * PERIOD_S)
     for node in others:
-        assert "packets 0 " in stage.run_on(node, "nft", "list table inet sent")
-        stage.run_on(node, "nft", "delete table inet sent")
+        assert "packets 0 " in stage.run(node, "nft", "list table inet sent", check=False)
+        stage.execute(node, "nft", "delete table inet sent")
 
     with events.stop_forwarding(stage, owner):
         await service.away_from(owner)
@@ -153,7 +153,9 @@ async def test_a_planned_move_breaks_nothing_if_a_third_node_was_a_client_when_i
             await until_answered(connections)
             stage.lbctl("maintenance", "start", owner, check=True)
             await service.owned_by("n2")
-            await until(lambda: ip in stage.run_on("n3", "nft", "list table netdev metallb-py"), "n3 to join the ring")
+            await until(
+                lambda: ip in stage.run("n3", "nft", "list table netdev metallb-py", check=False), "n3 to join the ring"
+            )
             await until_answered(connections)
             stage.lbctl("maintenance", "stop", owner, check=True)
             await service.owned_by(owner)

@@ -106,7 +106,7 @@ def _forwards(stage: Stage) -> bool:
 
 def _packet_sockets(stage: Stage) -> int:
     """Return how many packet sockets of the measured node see IPv4 traffic."""
-    _, *lines = stage.run_on(MEASURED, "cat", "/proc/net/packet").splitlines()
+    _, *lines = stage.run(MEASURED, "cat", "/proc/net/packet", check=False).splitlines()
     protocols = [line.split()[3] for line in lines]
     return sum(protocol in {"0003", "0800"} for protocol in protocols)
 
