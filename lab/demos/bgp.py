@@ -38,7 +38,7 @@ async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FB
 async def _show_routes(stage: Stage, reporter: Reporter) -> str:
     reporter.begin(f"{SERVICE} gets an external IP; every node advertises it and both routers install an ECMP route")
     await stage.until_speakers_ready()
-    address = await stage.address_of(SERVICE, namespace=NAMESPACE)
+    address = await stage.until_external_ip(SERVICE, namespace=NAMESPACE)
     show_services(stage, reporter, NAMESPACE)
     await stage.routers.settled(address)
     for name, router in stage.routers.daemons.items():

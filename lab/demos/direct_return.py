@@ -34,7 +34,7 @@ async def show_shares(stage: Stage, reporter: Reporter, stack: ExitStack) -> Con
     if not await _steering_works(stage, reporter):
         return None
     reporter.print("\n".join(stage.user.apply(MANIFEST)))
-    address = await stage.address_of(SERVICE, namespace=NAMESPACE)
+    address = await stage.until_external_ip(SERVICE, namespace=NAMESPACE)
     owner = await stage.settled_owner(f"{NAMESPACE}/{SERVICE}")
     held = await _served_by(stage, address, set(stage.nodes), stack)
     reporter.print(f"{owner} announces {address}")
@@ -67,7 +67,7 @@ async def show_maintenance(stage: Stage, reporter: Reporter) -> None:
         return
     reporter.print("\n".join(stage.user.apply(MANIFEST)))
     stage.user.run("annotate", "service", SERVICE, f"metallb.io/address-pool={POOL}")
-    address = await stage.address_of(SERVICE, namespace=NAMESPACE)
+    address = await stage.until_external_ip(SERVICE, namespace=NAMESPACE)
     await _until_routed_and_shared(stage, address, stage.nodes)
     with ExitStack() as stack:
         held = await _served_by(stage, address, set(stage.nodes), stack)

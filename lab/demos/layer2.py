@@ -42,7 +42,7 @@ async def _run(stage: Stage, reporter: Reporter, keep: bool) -> str:  # noqa: FB
 async def _show_service(stage: Stage, reporter: Reporter) -> str:
     reporter.begin(f"{SERVICE} gets an external IP; the client resolves it with ARP and fetches a page")
     await stage.until_speakers_ready()
-    address = await stage.address_of(SERVICE, namespace=SYSTEM)
+    address = await stage.until_external_ip(SERVICE, namespace=SYSTEM)
     show_services(stage, reporter, SYSTEM)
     await show_page(stage, reporter, address)
     neighbour = stage.run("client", "ip", "neigh", "show", address, check=False)
@@ -67,7 +67,7 @@ async def _show_probe(stage: Stage, reporter: Reporter) -> None:
 async def _show_ingress(stage: Stage, reporter: Reporter) -> str:
     reporter.begin("Expose an ingress controller on a second IP and route two paths to two Services")
     stage.user.apply(INGRESS_MANIFESTS, CAFE_MANIFEST)
-    address = await stage.address_of(INGRESS_SERVICE, namespace=INGRESS_NAMESPACE)
+    address = await stage.until_external_ip(INGRESS_SERVICE, namespace=INGRESS_NAMESPACE)
     show_services(stage, reporter, INGRESS_NAMESPACE)
     for path, words in (("/coffee", "a cup of coffee"), ("/tea", "a pot of tea")):
         asked = ["--header", f"Host: {HOST}", f"http://{address}{path}"]
@@ -93,7 +93,7 @@ async def _show_failover(stage: Stage, reporter: Reporter, address: str) -> node
     for at, words in death.timeline():
         reporter.print(f"{at * 1000:+9.1f} ms  {words}")
     reporter.print(f"Outage: {death.outage_s * 1000:.0f} ms between successful requests")
-    kept = await stage.address_of(SERVICE, namespace=SYSTEM)
+    kept = await stage.until_external_ip(SERVICE, namespace=SYSTEM)
     if kept != address:
         raise StepError(f"expected the Service to keep {address}, but its status has {kept}")
     reporter.print(f"The Service's external IP is still {kept}")
@@ -104,7 +104,7 @@ async def _show_recovery(stage: Stage, reporter: Reporter, death: node_death.Nod
     reporter.begin(f"Power {death.owner_before} back on{'' if keep else ', then clean up'}")
     stage.heal()
     for namespace, name in ((SYSTEM, SERVICE), (INGRESS_NAMESPACE, INGRESS_SERVICE)):
-        owned = await stage.address_of(name, namespace=namespace)
+        owned = await stage.until_external_ip(name, namespace=namespace)
         owner = await stage.settled_owner(f"{namespace}/{name}")
         reporter.print(f"{namespace + '/' + name:40} {owned:16} announced by {owner}")
 

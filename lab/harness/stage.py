@@ -66,7 +66,7 @@ class Stage(Cluster):
         async with cls.opened(paths) as stage:
             await stage.install_basic()
             await stage.add_pool()
-            await stage.add_web_servers()
+            await stage.deploy_backends()
             yield stage
 
     async def install_basic(self) -> None:
@@ -101,8 +101,8 @@ class Stage(Cluster):
         pool = [custom_resource("IPAddressPool", name, **spec), custom_resource("L2Advertisement", name, ipAddressPools=[name])]
         await until(lambda: self.user.apply_documents(pool), "the webhook to accept the pool", retry=CommandError)
 
-    async def add_web_servers(self) -> None:
-        """Start one nginx on every node, and wait until all are ready."""
+    async def deploy_backends(self) -> None:
+        """Start one nginx on every node for create_service(), and wait until all are ready."""
         self.user.apply_documents([{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}])
         await self.deploy(BACKENDS, name="nginx", image=WEB_IMAGE if self.containers else "nginx:latest")
 
@@ -136,7 +136,7 @@ class Stage(Cluster):
         await self.delete_service(name)
         await self.create_service(name, annotations, **spec)
         try:
-            yield await self.address_of(name)
+            yield await self.until_external_ip(name)
         finally:
             self.client.stop()
             await self.delete_service(name)
@@ -169,8 +169,8 @@ class Stage(Cluster):
         with suppress(NotFound):
             await self.kube.delete(SERVICES, name, namespace=NAMESPACE)
 
-    async def address_of(self, name: str, *, namespace: str = NAMESPACE) -> str:
-        """Wait for the address in a Service's status, and return it."""
+    async def until_external_ip(self, name: str, *, namespace: str = NAMESPACE) -> str:
+        """Like external_ip(), but on the open connection of `kube`: a TLS handshake per poll would distort short timings."""
 
         async def poll() -> str | None:
             service = await self.kube.get(SERVICES, name, namespace)

@@ -142,7 +142,7 @@ async def first_route(stage: Stage, runs: int, *, bfd: Bfd | None = FAST_BFD) ->
             began = time.monotonic()
             await stage.create_service(name, FROM_POOL)
             try:
-                address = await stage.address_of(name)
+                address = await stage.until_external_ip(name)
                 routed = await stage.routers.routed(address, stage.routers.every_node, after=began)
                 stage.client.start(address, good=1)
                 good = await stage.client.first_good(after=began)

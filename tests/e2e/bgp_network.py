@@ -252,7 +252,7 @@ async def network(lab: Lab) -> AsyncIterator[Network]:
     async with AsyncExitStack() as undo:
         stage = await undo.enter_async_context(Stage.opened(lab.paths))
         await stage.install_basic()
-        await stage.add_web_servers()
+        await stage.deploy_backends()
         for node in UNNUMBERED:
             far = f"to-{node}"
             stage.execute(

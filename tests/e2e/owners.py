@@ -21,7 +21,7 @@ ALL = frozenset({"n1", "n2", "n3"})
 async def split(lab: Lab) -> AsyncIterator[tuple[Stage, Mapping[str, str]]]:
     """Some Services with their addresses; whatever is wrong is put right at the end."""
     async with a_stage(lab, *SERVICES) as stage:
-        addresses = {name: await stage.address_of(name) for name in SERVICES}
+        addresses = {name: await stage.until_external_ip(name) for name in SERVICES}
         await stage.until_proxied(SERVICES[-1])
         await owners(stage)
         try:

@@ -58,7 +58,7 @@ def lbctl(lab: Lab, *words: str) -> tuple[int, str]:
 
 async def test_lbctl_maintenance_drains_and_restores_a_node(lab: Lab) -> None:
     async with a_stage(lab, "kept-up") as stage:
-        address, service = await stage.address_of("kept-up"), f"{NAMESPACE}/kept-up"
+        address, service = await stage.until_external_ip("kept-up"), f"{NAMESPACE}/kept-up"
         await stage.until_healthy()
         owner = await stage.settled_owner(service)
         watched = planned_moves.WatchedService(stage, "kept-up", address)

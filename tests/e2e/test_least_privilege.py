@@ -95,7 +95,7 @@ async def test_layer_2_needs_only_net_raw(lab: Lab, stage: Stage) -> None:
     give(lab, LAYER2_ONLY)
     await until_all(stage, lab, speaker={"Uid": "0 0 0 0", **capabilities(NET_RAW)})
     assert [root_options(pid)[0] for pid in lab.pids("speaker-", "speaker").values()] == ["ro"] * len(stage.topology.nodes)
-    await good_answers(stage, await stage.address_of("web"))
+    await good_answers(stage, await stage.until_external_ip("web"))
 
 
 async def test_unprivileged_speaker_reports_the_missing_capability(lab: Lab, stage: Stage) -> None:

@@ -90,7 +90,7 @@ async def test_a_service_gets_an_address_of_the_pool_it_names(user: Installed, f
 )
 async def test_addresses_of_pools_of_either_form_answer(product: Lab, form: str) -> None:
     async with opened(product) as user, Stage.opened(product.paths) as stage:
-        await stage.add_web_servers()
+        await stage.deploy_backends()
         network = stage.topology.network
         first = network[224]
         entry = f"{first}-{network[230]}" if form == "address range" else f"{first}/28"

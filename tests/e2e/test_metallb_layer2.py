@@ -121,7 +121,7 @@ def product(lab: Lab) -> Lab:
     async def prepare() -> None:
         async with Stage.opened(lab.paths) as stage:
             await stage.install_basic()
-            await stage.add_web_servers()
+            await stage.deploy_backends()
 
     asyncio.run(prepare())
     return lab

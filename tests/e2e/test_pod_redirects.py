@@ -53,7 +53,7 @@ async def stage(lab: Lab) -> AsyncIterator[Stage]:
 async def deploy(stage: Stage) -> None:
     """The web servers play the ingress controller. `app` is stateless, `peers` is headless, and `db` is a StatefulSet."""
     await stage.add_layer2_pool("default", addresses=["192.168.20.20/32", "2001:db8:20::20/128"])
-    await stage.add_web_servers()
+    await stage.deploy_backends()
     await stage.create_service("ingress", {INGRESS_CONTROLLER: "true"}, externalTrafficPolicy="Local", **DUAL_STACK)
     for app, spec in (("app", {}), ("peers", {"clusterIP": "None"}), ("db", {})):
         await stage.create_service(app, type="ClusterIP", selector={"app": app}, **DUAL_STACK, **spec)
@@ -67,7 +67,7 @@ async def deploy(stage: Stage) -> None:
     spec = {"replicas": 3, "podManagementPolicy": "Parallel", "selector": {"matchLabels": labels}, "template": template}
     metadata = {"name": "db", "namespace": NAMESPACE}
     stage.user.apply_documents([{"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec}])
-    await stage.address_of("ingress")
+    await stage.until_external_ip("ingress")
 
 
 def has_rules(stage: Stage) -> bool:

@@ -27,10 +27,10 @@ async def test_a_booted_node_advertises_backup_routes(lab):
         await stage.install_basic()
         stage.user.run("set", "env", "daemonset/speaker", "--namespace", SYSTEM, "METALLB_PREEMPT_DELAY=3600")
         await asyncio.to_thread(events.replace_all_speakers, stage)
-        await stage.add_web_servers()
+        await stage.deploy_backends()
         async with peered(stage):
             await stage.create_service("web", FROM_POOL)
-            prefix = f"{await stage.address_of('web')}/32"
+            prefix = f"{await stage.until_external_ip('web')}/32"
             routers = fabric.running(lab.topology).values()
 
             async def until_routed(*, advertised, used):

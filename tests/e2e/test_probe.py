@@ -27,7 +27,7 @@ def served(lab):
     async def prepare():
         async with Stage.opened(lab.paths) as stage:
             await stage.add_layer2_pool("both", addresses=[f"{ip}-{ip}" for ip in IPS])
-            await stage.add_web_servers()
+            await stage.deploy_backends()
             ports = [{"name": "open", "port": 80}, {"name": "closed", "port": 81}]
             await stage.create_service("web", ipFamilyPolicy="RequireDualStack", ports=ports)
             await stage.settled_owner(f"{NAMESPACE}/web")

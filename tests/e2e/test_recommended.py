@@ -46,7 +46,7 @@ async def stage(lab: Lab) -> AsyncIterator[Stage]:
     async with Stage.opened(lab.paths) as opened:
         await opened.until_speakers_ready()
         await opened.add_pool()
-        await opened.add_web_servers()
+        await opened.deploy_backends()
         yield opened
         opened.heal()
 
@@ -64,7 +64,7 @@ async def serve(lab: Lab, stage: Stage, name: str, **spec: object) -> tuple[Watc
         return True
 
     await stage.create_service(name, **spec)
-    service = WatchedService(stage, name, await stage.address_of(name))
+    service = WatchedService(stage, name, await stage.until_external_ip(name))
     await until(self_checks_pass, "fast failover and traffic steering", retry=AssertionError)
     await stage.until_healthy()
     owner = await stage.settled_owner(service.key)
@@ -84,7 +84,7 @@ async def until_answered(connections: Connections) -> None:
 
 async def test_the_ingress_nginx_service_gets_an_ip_that_serves_an_ingress(stage: Stage) -> None:
     stage.user.apply(INGRESS_MANIFESTS, CAFE_MANIFEST)
-    ip = await stage.address_of(INGRESS_SERVICE, namespace=INGRESS_NAMESPACE)
+    ip = await stage.until_external_ip(INGRESS_SERVICE, namespace=INGRESS_NAMESPACE)
     await curl_until(stage, ["--header", f"Host: {HOST}", f"http://{ip}/tea"], lambda page: "a pot of tea" in page, "the page")
 
 
@@ -179,4 +179,4 @@ async def test_after_a_power_cut_another_node_serves_the_ip_and_the_dead_pod_is_
     await stage.client.steady()
     with connect(service) as connections:
         await until_answered(connections)
-    assert await stage.address_of("cut") == service.address
+    assert await stage.until_external_ip("cut") == service.address

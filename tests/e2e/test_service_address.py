@@ -42,7 +42,7 @@ async def test_ip_is_announced_answered_and_withdrawn(lab: Lab, tmp_path: Path) 
     async with a_stage(lab) as stage:
         with a_capture(lab, tmp_path / "arp.pcapng") as capture:
             await stage.create_service("frames")
-            address = await stage.address_of("frames")
+            address = await stage.until_external_ip("frames")
             mac_of = {node.mac: node.name for node in stage.topology.nodes}
 
             def announced() -> list[Frame] | None:
@@ -112,7 +112,7 @@ async def converged(stage: Stage, before: dict[str, str]) -> None:
         await good_answers(stage, address)
     await once_possible(lambda: stage.create_service("afterwards"), "a new Service")
     try:
-        new = await stage.address_of("afterwards")
+        new = await stage.until_external_ip("afterwards")
         assert new not in before.values()
         await good_answers(stage, new)
     finally:
@@ -122,7 +122,7 @@ async def converged(stage: Stage, before: dict[str, str]) -> None:
 @pytest.mark.parametrize("order", ORDERS, ids="-".join)
 async def test_killed_processes_in_any_order_cost_no_address(lab: Lab, order: Sequence[str]) -> None:
     async with a_stage(lab, "kept-1", "kept-2") as stage:
-        before = {name: await stage.address_of(name) for name in ("kept-1", "kept-2")}
+        before = {name: await stage.until_external_ip(name) for name in ("kept-1", "kept-2")}
         owner = await stage.settled_owner(f"{NAMESPACE}/kept-1")
         for victim in order:
             kill(stage, victim, owner)
@@ -131,7 +131,7 @@ async def test_killed_processes_in_any_order_cost_no_address(lab: Lab, order: Se
 
 async def test_without_the_controller_addresses_go_on_answering(lab: Lab) -> None:
     async with a_stage(lab, "kept") as stage:
-        before = {"kept": await stage.address_of("kept")}
+        before = {"kept": await stage.until_external_ip("kept")}
         await good_answers(stage, before["kept"])
         began = time.monotonic()
         kill(stage, "controller", "")
@@ -144,15 +144,15 @@ async def test_without_the_controller_addresses_go_on_answering(lab: Lab) -> Non
 async def test_retained_ip_survives_a_controller_kill(lab: Lab) -> None:
     async with a_stage(lab) as stage:
         await stage.create_service("sticky", {"lb.metallb-py.io/keep-address-for": "24h"})
-        address = await stage.address_of("sticky")
+        address = await stage.until_external_ip("sticky")
         await good_answers(stage, address)
         await until(lambda: noted(stage, "sticky"), "a note")
         kill(stage, "controller", "")
         await stage.delete_service("sticky")
         await stage.create_service("other")
-        assert await stage.address_of("other") != address
+        assert await stage.until_external_ip("other") != address
         await stage.create_service("sticky")
-        assert await stage.address_of("sticky") == address
+        assert await stage.until_external_ip("sticky") == address
         await good_answers(stage, address)
 
 
@@ -167,7 +167,7 @@ async def noted(stage: Stage, service: str) -> str | None:
 
 async def test_while_the_api_server_is_away_addresses_are_answered_and_taken_over(lab: Lab) -> None:
     async with a_stage(lab, "kept") as stage:
-        address = await stage.address_of("kept")
+        address = await stage.until_external_ip("kept")
         owner = await stage.settled_owner(f"{NAMESPACE}/kept")
         await good_answers(stage, address)
         await stage.until_proxied("kept")

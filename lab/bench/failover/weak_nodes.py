@@ -142,7 +142,7 @@ async def _install(where: Paths, product: str) -> None:
             await asyncio.to_thread(events.replace_all_speakers, stage)
         for policy, ip in _ips(stage).items():
             await stage.create_service(policy.lower(), loadBalancerIP=ip, externalTrafficPolicy=policy)
-            await stage.address_of(policy.lower())
+            await stage.until_external_ip(policy.lower())
 
 
 def _backs_off(lab: Cluster) -> bool:

@@ -75,7 +75,7 @@ class Services:
     async def add_local(self, name: str) -> str:
         """Create a Local Service, and return its IP once the routers send it to all nodes."""
         await self._create(name, "Local")
-        address = await self._stage.address_of(name)
+        address = await self._stage.until_external_ip(name)
         await _until_routed(self._stage, address)
         return address
 

@@ -92,7 +92,7 @@ async def install_in_lab(stage: Stage, product: str) -> None:
         stage.user.apply_documents(_with_speaker_of(product))
     await stage.until_speakers_ready()
     await stage.add_pool()
-    await stage.add_web_servers()
+    await stage.deploy_backends()
 
 
 def metallb_in_lab() -> list[dict[str, Any]]:

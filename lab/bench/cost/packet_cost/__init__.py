@@ -155,7 +155,7 @@ async def _print_table(where: Paths, cases: Sequence[str], checkouts: Sequence[P
     columns = ["case", "daemons", *(f"extra CPU per {unit.title}" for unit in UNITS), "packet sockets that see it"]
     print(table.head(*columns), flush=True)
     async with Stage.opened(where) as stage:
-        await stage.add_web_servers()
+        await stage.deploy_backends()
         for case in cases:
             if case == "control":
                 print(table.line(case, "none", *_compare(stage, seconds), str(_packet_sockets(stage))), flush=True)

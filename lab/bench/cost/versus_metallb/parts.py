@@ -55,7 +55,7 @@ class Run(NamedTuple):
 async def add_service(stage: Stage) -> str:
     """Create a Service, and return its IP once one node announces it."""
     await stage.create_service("web")
-    address = await stage.address_of("web")
+    address = await stage.until_external_ip("web")
     await _owner(stage, address)
     return address
 
