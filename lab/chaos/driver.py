@@ -48,9 +48,10 @@ from lab.chaos.plan import (
 from lab.chaos.verdicts import Report, Sample
 from lab.clients import arping
 from lab.clients.kubectl import CommandError, custom_resource
+from lab.cluster.handle import SYSTEM
 from lab.faults.model import Kill
 from lab.harness import events, overlap
-from lab.harness.site import SYSTEM, new_lab, usual_owner
+from lab.harness.site import new_lab, usual_owner
 from lab.harness.stage import NAMESPACE, Stage, in_background
 from lab.network.topology import CLIENT, FIRST_POOL_OFFSET, Topology
 from lab.observation import capture, daemons

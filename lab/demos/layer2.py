@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from lab.clients.kubectl import INGRESS_MANIFESTS, TUTORIAL
+from lab.cluster.handle import SYSTEM
 from lab.demos import direct_return
 from lab.demos.runner import Demo, Reporter, StepError, curl_until, install, show_page, show_services
-from lab.harness.site import SYSTEM
 from lab.harness.stage import Stage
 from lab.scenarios import node_death
 from lab.waiting import until

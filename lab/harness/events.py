@@ -23,12 +23,11 @@ from typing import Any, Final, Literal
 from config.model import EXCLUDE_LABEL
 from config.rules import MAINTENANCE
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.cluster.host import Service
 from lab.faults.model import Delay, Kill, LinkDown, Loss, OneWay, Partition, UplinkLoss
 from lab.harness import overlap
 from lab.harness.overlap import NotPlayableError, alone, fault, firewall, has_exited, patched, send
-from lab.harness.site import SYSTEM
 from lab.harness.workloads import HOSTNAME, new_revision
 from lab.network.setns import inside
 from lab.network.topology import API_PORT, SECOND_PORT, SWITCH

@@ -16,7 +16,6 @@ from lab.cluster.handle import Cluster
 from lab.paths import REPO_ROOT, Paths
 from lab.supervision import lifecycle
 
-SYSTEM: Final = "metallb-system"
 BASIC: Final = ("without-fast-failover", "without-traffic-steering")
 """The components that turn the manifests into the basic install."""
 

@@ -12,10 +12,10 @@ from typing import Any, Final, Self, TypeVar
 from config.crd import WEBHOOK_SERVICE
 from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, basic_documents, custom_resource
-from lab.cluster.handle import WEB_IMAGE, Cluster
+from lab.cluster.handle import SYSTEM, WEB_IMAGE, Cluster
 from lab.harness.client import Client
 from lab.harness.routers import Routers
-from lab.harness.site import SYSTEM, load_balancer
+from lab.harness.site import load_balancer
 from lab.network.namespaces import can_connect
 from lab.network.topology import FIRST_POOL_OFFSET
 from lab.observation import daemons, timeline

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
 from lab.observation import process_stats
 from lab.observation.timeline import TimelineEvent

@@ -20,10 +20,9 @@ import msgspec
 
 from config.rules import ELECTION
 from lab.clients import arping
-from lab.cluster.handle import WEB_IMAGE
+from lab.cluster.handle import SYSTEM, WEB_IMAGE
 from lab.faults.model import Kill
 from lab.harness import events
-from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.harness.traffic import Attempt
 from lab.harness.workloads import HOSTNAME

@@ -10,7 +10,7 @@ import tarfile
 from pathlib import Path
 
 from lab.cluster import images
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from tests.support.installs.clone import Clone
 from tools.deploy.image import BUILD_NAME, STAMP_SUFFIX
 from tools.deploy.shell import WORK
@@ -43,7 +43,7 @@ def next_build(clone: Clone, archive: bytes, files: dict[str, File]) -> None:
 
 
 def release_values(cluster: Cluster) -> dict:
-    return json.loads(cluster.helm("get", "values", "metallb", "-n", NAMESPACE, "-o", "json"))
+    return json.loads(cluster.helm("get", "values", "metallb", "-n", SYSTEM, "-o", "json"))
 
 
 def external_ips(cluster: Cluster) -> dict[str, dict]:

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 from config.gateway import GATEWAY
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.waiting import wait_for
 from tests.cluster.steering import expose
 from tests.support.networks.dmz import STATEFUL
@@ -44,13 +44,13 @@ def service_vlan(cluster: Cluster) -> Iterator[None]:
             custom_resource("IPAddressPool", "dmz", addresses=["198.51.100.20-198.51.100.39"], autoAssign=False),
             custom_resource("L2Advertisement", "dmz", ipAddressPools=["dmz"], interfaces=["eth1"]),
         )
-        undo.callback(cluster.kubectl, "delete", "l2advertisement", "-n", NAMESPACE, "dmz")
+        undo.callback(cluster.kubectl, "delete", "l2advertisement", "-n", SYSTEM, "dmz")
         yield
 
 
 def annotate(cluster: Cluster, value: str | None = ROUTER_IP) -> None:
     change = f"{GATEWAY}-" if value is None else f"{GATEWAY}={value}"
-    cluster.kubectl("annotate", "--overwrite", "l2advertisement", "-n", NAMESPACE, "dmz", change)
+    cluster.kubectl("annotate", "--overwrite", "l2advertisement", "-n", SYSTEM, "dmz", change)
 
 
 def expose_in_vlan(cluster: Cluster, name: str, annotations: dict[str, str] | None = None, **spec: object) -> str:

@@ -1,6 +1,6 @@
 """Reads what the speakers of the real cluster have logged and marked."""
 
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from speaker.fast_failover.marker import CONDITION_REASON
 
 MARK = {"type": "Ready", "status": "False", "reason": CONDITION_REASON}
@@ -8,7 +8,7 @@ MARK = {"type": "Ready", "status": "False", "reason": CONDITION_REASON}
 
 def logs(cluster: Cluster) -> str:
     """Return the logs of the running speakers. Polling the files takes a fraction of kubectl's CPU."""
-    pods = cluster.items(f"/api/v1/namespaces/{NAMESPACE}/pods?labelSelector=component=speaker")
+    pods = cluster.items(f"/api/v1/namespaces/{SYSTEM}/pods?labelSelector=component=speaker")
     folders = ((cluster.hosts[pod["spec"]["nodeName"]].disk / "log" / "pods", pod["metadata"]["uid"]) for pod in pods)
     runs = (sorted(folder.glob(f"*_{uid}/speaker/*.log"), key=lambda one: int(one.stem)) for folder, uid in folders)
     return "".join(file.read_text() for files in runs for file in files[-1:])

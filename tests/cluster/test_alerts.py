@@ -15,7 +15,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.handle import MANIFESTS, SYSTEM, Cluster
 from lab.harness.client import requests_to
 from lab.harness.testbed import install_metallb
 from lab.waiting import wait_for
@@ -40,8 +40,8 @@ CHART_OPTIONS = (
 
 
 def series(cluster: Cluster) -> Iterator[dict[str, str]]:
-    token = cluster.kubectl("create", "token", "metrics-reader", "-n", NAMESPACE).strip()
-    for pod in cluster.get("pods", "-n", NAMESPACE, "--field-selector=status.phase=Running")["items"]:
+    token = cluster.kubectl("create", "token", "metrics-reader", "-n", SYSTEM).strip()
+    for pod in cluster.get("pods", "-n", SYSTEM, "--field-selector=status.phase=Running")["items"]:
         url = f"https://{pod['status']['podIP']}:9120/metrics"
         text = cluster.run("cp", "curl", "-skf", "-m", "30", "--noproxy", "*", "-H", f"Authorization: Bearer {token}", url)
         for line in text.splitlines():
@@ -67,7 +67,7 @@ def firing(cluster: Cluster, folder: Path, rules: dict[str, Any] = RULES, *, aft
 
 
 def test_with_two_controllers_only_an_unannounced_service_fires_an_alert(cluster: Cluster, tmp_path: Path) -> None:
-    scale = ("scale", "deployment/controller", "-n", NAMESPACE)
+    scale = ("scale", "deployment/controller", "-n", SYSTEM)
     cluster.kubectl("apply", "-f", MONITORING / "access.yaml")
     cluster.kubectl(*scale, "--replicas=2")
     cluster.kubectl("create", "service", "loadbalancer", "without-pods", "--tcp=80")
@@ -85,10 +85,10 @@ def test_with_two_controllers_only_an_unannounced_service_fires_an_alert(cluster
 
 @long
 def test_no_chart_option_fires_an_alert(empty_cluster: Cluster, tmp_path: Path) -> None:
-    cluster, release = empty_cluster, ("metallb", CHART, f"--namespace={NAMESPACE}")
+    cluster, release = empty_cluster, ("metallb", CHART, f"--namespace={SYSTEM}")
     cluster.helm("install", *release, "--create-namespace")
     cluster.kubectl("apply", "-f", MONITORING / "access.yaml")
-    cluster.kubectl("create", "secret", "generic", "own-key", "-n", NAMESPACE, "--from-literal=secretkey=0123456789abcdef")
+    cluster.kubectl("create", "secret", "generic", "own-key", "-n", SYSTEM, "--from-literal=secretkey=0123456789abcdef")
     cluster.deploy_web()
     for options in CHART_OPTIONS:
         cluster.helm("upgrade", *release, "--reset-values", f"--set={options}")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.cluster.services import create_service
@@ -45,7 +45,7 @@ def test_a_bgp_service_is_announced_only_once_a_session_is_established(cluster: 
 
 @long
 def test_a_service_is_not_announced_once_its_only_eligible_node_is_dead(cluster: Cluster) -> None:
-    controllers = cluster.get("pods", "-n", NAMESPACE, "-l", "component=controller")["items"]
+    controllers = cluster.get("pods", "-n", SYSTEM, "-l", "component=controller")["items"]
     victim = min({*cluster.nodes} - {pod["spec"]["nodeName"] for pod in controllers})
     for kind, spec in (
         ("IPAddressPool", {"addresses": ["192.168.20.201/32"], "autoAssign": False}),
@@ -58,7 +58,7 @@ def test_a_service_is_not_announced_once_its_only_eligible_node_is_dead(cluster:
             {
                 "apiVersion": "metallb.io/v1beta1",
                 "kind": kind,
-                "metadata": {"name": "pinned", "namespace": NAMESPACE},
+                "metadata": {"name": "pinned", "namespace": SYSTEM},
                 "spec": spec,
             }
         )

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from kubernetes import client
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.network.topology import API_PORT, CONTROL_PLANE
 from lab.waiting import wait_for
 from tests.support.marks import long
@@ -26,7 +26,7 @@ def expose_and_reach(cluster: Cluster, fault: str, since: float) -> None:
     ip = cluster.external_ip("fresh")
     assigned = time.monotonic()
     wait_for(
-        lambda: cluster.kubectl("get", "servicel2statuses", "-n", NAMESPACE, "-l", "metallb.io/service-name=fresh"),
+        lambda: cluster.kubectl("get", "servicel2statuses", "-n", SYSTEM, "-l", "metallb.io/service-name=fresh"),
         "a speaker",
         retry=CommandError,
     )
@@ -37,7 +37,7 @@ def expose_and_reach(cluster: Cluster, fault: str, since: float) -> None:
 
 
 def restarts(cluster: Cluster) -> dict[str, int]:
-    pods = cluster.get("pods", "-n", NAMESPACE)["items"]
+    pods = cluster.get("pods", "-n", SYSTEM)["items"]
     return {pod["metadata"]["uid"]: sum(one["restartCount"] for one in pod["status"]["containerStatuses"]) for pod in pods}
 
 
@@ -75,7 +75,7 @@ def test_a_new_service_answers_after_etcd_was_restored(cluster: Cluster) -> None
     assert cluster.external_ip("fresh") == lost, "the IP of a Service that is not in the snapshot is free"
     assert cluster.external_ip("web") == web
     assert restarts(cluster) == before
-    log = ("logs", "deployment/controller", "-n", NAMESPACE)
+    log = ("logs", "deployment/controller", "-n", SYSTEM)
     wait_for(lambda: "resource_version_went_back" in cluster.kubectl(*log), "the controller's log line", retry=CommandError)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from lab.clients.kubectl import custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events
 from lab.routers import fabric
 from lab.routers.model import Kind, Neighbor, Router
@@ -33,9 +33,7 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
     router = follow_the_manual(cluster, kind)
     if bfd:
         cluster.apply(custom_resource("BFDProfile", "patient", detectMultiplier=20))
-        cluster.kubectl(
-            "patch", "bgppeer/router", "-n", NAMESPACE, "--type=merge", '--patch={"spec": {"bfdProfile": "patient"}}'
-        )
+        cluster.kubectl("patch", "bgppeer/router", "-n", SYSTEM, "--type=merge", '--patch={"spec": {"bfdProfile": "patient"}}')
         router.query("configure\nrouter bgp 64513\nneighbor nodes bfd")
         await until(lambda: router.query("show bfd peers").count("Status: up") == len(cluster.nodes), "the BFD sessions")
     await assert_no_route_changes(cluster, router, lambda: events.roll_out_speakers(cluster))
@@ -57,7 +55,7 @@ async def test_rollout_keeps_routes_and_shutdown_withdraws_them(cluster: Cluster
 def test_doctor_names_a_closed_target_port(cluster: Cluster) -> None:
     cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
-    cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
+    cluster.kubectl("delete", "bgppeer/r2", "-n", SYSTEM)
     create_service(cluster, "open", "routed")
     create_service(cluster, "closed", "routed", ports=[{"port": 80, "targetPort": 8099}])
 

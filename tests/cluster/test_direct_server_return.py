@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.harness.client import requests_to
@@ -91,9 +91,9 @@ def test_a_killed_speaker_a_rollout_maintenance_and_a_pause_break_nothing(cluste
         containers, before = cluster.hosts[first].containers, set(cluster.hosts[first].containers())
         cluster.kill_container(first, "speaker")
         wait_for(lambda: in_use() and containers().keys() - before, "a new container")
-        wait_for(lambda: in_use() and cluster.rolled_out(NAMESPACE), "the speaker", retry=CommandError)
+        wait_for(lambda: in_use() and cluster.rolled_out(SYSTEM), "the speaker", retry=CommandError)
         events.roll_out_speakers(cluster)
-        wait_for(lambda: in_use() and cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
+        wait_for(lambda: in_use() and cluster.rolled_out(SYSTEM), "the rollout", retry=CommandError)
         for node in cluster.nodes:
             cluster.lbctl("maintenance", "start", node)
             wait_until_served_by(cluster, ip, everyone - {node}, held)

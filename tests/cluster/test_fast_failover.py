@@ -11,7 +11,7 @@ from kubernetes.client import ApiException, CoreV1Api
 
 from lab.clients.kubectl import CommandError
 from lab.cluster import images
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.handle import MANIFESTS, SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.harness.client import clean_for_s
@@ -25,7 +25,7 @@ from tests.support.marks import long
 
 pytestmark = pytest.mark.components("without-traffic-steering")
 ROLE = f"--filename={MANIFESTS}/base/12-fast-failover.yaml"
-SPEAKER = f"system:serviceaccount:{NAMESPACE}:speaker"
+SPEAKER = f"system:serviceaccount:{SYSTEM}:speaker"
 
 
 def messages(cluster: Cluster, reason: str) -> list[str]:

@@ -19,7 +19,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events, workloads
 from lab.harness.client import Client
 from lab.harness.connections import Connections
@@ -66,7 +66,7 @@ class FilteredSite(Cluster):
         self.faults = []
 
     def install(self, *values):
-        self.cluster.helm("install", "metallb", CHART, f"--namespace={NAMESPACE}", "--create-namespace", *values)
+        self.cluster.helm("install", "metallb", CHART, f"--namespace={SYSTEM}", "--create-namespace", *values)
         everywhere = workloads.workload("DaemonSet", echo_container("echo"), grace_period_s=1)
         single = workloads.workload("Deployment", echo_container(SINGLE), grace_period_s=1)
         single["spec"]["template"]["spec"]["nodeName"] = VICTIM
@@ -229,11 +229,11 @@ def roll_out(site):
         # Flushing an entry that is being resolved would fail the connections that wait for it.
         site.ip(CLIENT, "neighbour flush all nud reachable nud stale nud delay nud probe")
         time.sleep(0.5)
-        return site.has_settled_pods(NAMESPACE)
+        return site.has_settled_pods(SYSTEM)
 
-    (daemon_set,) = site.user.list("DaemonSet", namespace=NAMESPACE)
+    (daemon_set,) = site.user.list("DaemonSet", namespace=SYSTEM)
     with site.measure("rollout", names=site.ips):
-        events.update(site, daemon_set["metadata"]["name"], namespace=NAMESPACE)
+        events.update(site, daemon_set["metadata"]["name"], namespace=SYSTEM)
         wait_for(is_rolled_out, "the speakers' rollout", retry=CommandError)
         site.wait_until_calm()
 

@@ -17,7 +17,7 @@ import yaml
 
 from lab.clients.kubectl import custom_resource
 from lab.cluster import frr
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness.client import requests_to
 from lab.harness.testbed import bgp_peer, load_metallb
 from lab.routers import fabric
@@ -62,8 +62,8 @@ def install_metallb(cluster: Cluster, folder: Path, *, external: bool) -> None:
         values = f"frrk8s.external=true,frrk8s.namespace={EXTERNAL}"
     else:
         values = "frrk8s.enabled=true"
-        (chart / "templates" / "frr-k8s.yaml").write_text(yaml.safe_dump_all(frr_k8s_objects(NAMESPACE, "metallb")))
-    cluster.helm("install", "metallb", chart, "-n", NAMESPACE, "--create-namespace", f"--set={values},standInImage={image}")
+        (chart / "templates" / "frr-k8s.yaml").write_text(yaml.safe_dump_all(frr_k8s_objects(SYSTEM, "metallb")))
+    cluster.helm("install", "metallb", chart, "-n", SYSTEM, "--create-namespace", f"--set={values},standInImage={image}")
     if external:
         cluster.kubectl("create", "namespace", EXTERNAL)
         cluster.apply(*frr_k8s_objects(EXTERNAL, "separate"))
@@ -131,7 +131,7 @@ def frr_has_sent_prefixes(_node: str, summary: str) -> bool:
 
 
 def count_our_speakers(cluster: Cluster) -> int:
-    speakers = cluster.get("pods", "-n", NAMESPACE, "--selector=app.kubernetes.io/component=speaker")["items"]
+    speakers = cluster.get("pods", "-n", SYSTEM, "--selector=app.kubernetes.io/component=speaker")["items"]
     return sum(pod["spec"]["containers"][0]["image"] == product().image for pod in speakers)
 
 

@@ -15,7 +15,7 @@ import pytest
 from lab.clients import kubectl
 from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster import frr, metallb
-from lab.cluster.handle import MANIFESTS, NAMESPACE, Cluster
+from lab.cluster.handle import MANIFESTS, SYSTEM, Cluster
 from lab.harness.testbed import install_metallb_with_frr
 from lab.routers import fabric
 from lab.routers.fabric import ROUTER_AS, SPEAKER_AS
@@ -103,7 +103,7 @@ def seen_by_router(cluster: Cluster, router_name: str, version: int) -> dict[str
 
 
 def scrape(cluster: Cluster, ip: str, port: int) -> set[Series]:
-    token = cluster.kubectl("create", "token", "metrics-reader", "-n", NAMESPACE).strip()
+    token = cluster.kubectl("create", "token", "metrics-reader", "-n", SYSTEM).strip()
     text = cluster.run(
         "cp", "curl", "-skf", "--noproxy", "*", "-H", f"Authorization: Bearer {token}", f"https://{ip}:{port}/metrics"
     )
@@ -118,7 +118,7 @@ def observe(cluster: Cluster, *speaker_ports: int) -> Observed:
             session = (router_name, version)
             sessions[session] = wait_for(lambda session=session: seen_by_router(cluster, *session), f"the route of {session}")
     resolve(cluster, cluster.external_ip("web"))  # NODE announces it, and the first request creates the layer 2 counters.
-    (controller,) = cluster.get("pods", "-n", NAMESPACE, "--selector=component=controller")["items"]
+    (controller,) = cluster.get("pods", "-n", SYSTEM, "--selector=component=controller")["items"]
     targets = [(controller["status"]["podIP"], 9120)]
     targets += [(str(cluster.topology.node(NODE).ip), port) for port in speaker_ports]
     series: set[Series] = set()
@@ -130,7 +130,7 @@ def observe(cluster: Cluster, *speaker_ports: int) -> Observed:
 def install_metallb_with_exporter(cluster: Cluster) -> None:
     exporter = METALLB.program(metallb.FRR_EXPORTER, NEWEST_METALLB)
     install_metallb_with_frr(cluster, METALLB.both(NEWEST_METALLB), exporter)
-    daemon_set = cluster.get("daemonset/speaker", "-n", NAMESPACE)
+    daemon_set = cluster.get("daemonset/speaker", "-n", SYSTEM)
     # Applied, so that the next apply removes the container again.
     applied = json.loads(daemon_set["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"])
     applied["spec"]["template"]["spec"]["containers"].append(frr.container("frr-metrics", f"/{exporter.name}"))

@@ -17,7 +17,7 @@ import pytest
 
 from lab.clients.kubectl import CommandError
 from lab.cluster import images
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness.client import requests_to
 from lab.harness.testbed import load_metallb
 from lab.network import netns
@@ -35,11 +35,11 @@ FAILURES_MAX = RATE // 2
 
 
 def helm(cluster: Cluster, verb: str, *arguments: str | Path) -> str:
-    return cluster.helm(verb, "metallb", *arguments, f"--namespace={NAMESPACE}")
+    return cluster.helm(verb, "metallb", *arguments, f"--namespace={SYSTEM}")
 
 
 def pod_images(cluster: Cluster) -> list[str]:
-    pods = cluster.get("pods", "-n", NAMESPACE)["items"]
+    pods = cluster.get("pods", "-n", SYSTEM)["items"]
     return sorted(pod["spec"]["containers"][0]["image"] for pod in pods if "deletionTimestamp" not in pod["metadata"])
 
 
@@ -70,7 +70,7 @@ def stays_up(cluster: Cluster, ip: str, step: str) -> Iterator[None]:
 
 def upgrade_and_roll_back(cluster: Cluster, *flags: str) -> None:
     def identities() -> list[str]:
-        found = cluster.get("deployments,daemonsets,secrets", "-n", NAMESPACE)["items"]
+        found = cluster.get("deployments,daemonsets,secrets", "-n", SYSTEM)["items"]
         return [one["metadata"]["uid"] for one in found if one["kind"] != "Secret" or "memberlist" in one["metadata"]["name"]]
 
     cluster.wait_installed()
@@ -79,7 +79,7 @@ def upgrade_and_roll_back(cluster: Cluster, *flags: str) -> None:
     with stays_up(cluster, ip, "missing image"):
         helm(cluster, "upgrade", CHART, *flags, "--set=image.tag=absent")
         wait_for(
-            lambda: cluster.kubectl("get", "pods", "-n", NAMESPACE).count("ImagePull") == 2,
+            lambda: cluster.kubectl("get", "pods", "-n", SYSTEM).count("ImagePull") == 2,
             "the rollouts to stall",
             retry=CommandError,
         )
@@ -130,7 +130,7 @@ def test_unsafe_changes_are_rejected_and_upgrades_keep_user_objects(empty_cluste
     cluster = empty_cluster
     helm(cluster, "install", stand_in(tmp_path), "--create-namespace", "--set=frrk8s.enabled=true")
     resources = [
-        {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": NAMESPACE}} | more
+        {"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": SYSTEM}} | more
         for version, kind, name, more in (
             ("frrk8s.metallb.io/v1beta1", "FRRConfiguration", "receive-routes", {}),
             ("frrk8s.metallb.io/v1beta1", "FRRConfiguration", "metallb-n1", {}),
@@ -151,17 +151,17 @@ def test_unsafe_changes_are_rejected_and_upgrades_keep_user_objects(empty_cluste
     ):
         with pytest.raises(CommandError, match=message):
             upgrade(values)
-    cluster.kubectl("delete", "addresspool/legacy", "-n", NAMESPACE)
+    cluster.kubectl("delete", "addresspool/legacy", "-n", SYSTEM)
     with pytest.raises(CommandError, match=r"BGPPeers tor .*\n- FRRConfiguration receive-routes "):
         upgrade("migration.confirm=false")
 
     notes = upgrade("migration.confirm=true,psp.create=true")
     assert "REVISION: 2" in notes
     assert notes.split()[-1] == "psp"
-    as_controller = f"--as=system:serviceaccount:{NAMESPACE}:metallb-controller"
+    as_controller = f"--as=system:serviceaccount:{SYSTEM}:metallb-controller"
     may_update = ("auth", "can-i", "update", "services", "--subresource=status", as_controller)
     assert cluster.kubectl(*may_update) == "yes\n"
     upgrade("crds.enabled=false")
     assert cluster.kubectl(*may_update) == "yes\n"  # Without the image, MetalLB's Pods are not replaced.
     helm(cluster, "rollback", "1")
-    cluster.get("frrconfiguration/receive-routes", "bgppeer/tor", "-n", NAMESPACE)
+    cluster.get("frrconfiguration/receive-routes", "bgppeer/tor", "-n", SYSTEM)

@@ -2,7 +2,7 @@
 
 import json
 
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.waiting import wait_for
 from tests.support.manual.examples import code_block
 from tests.support.marks import recommended
@@ -12,8 +12,8 @@ BUILT_IN = {f"namespace/{name}" for name in ("default", "kube-node-lease", "kube
 
 
 def drain_the_controller(cluster: Cluster) -> None:
-    (pod,) = cluster.get("pods", "-n", NAMESPACE, "--selector=component=controller")["items"]
-    lbctl = ("exec", "-n", NAMESPACE, pod["metadata"]["name"], "--", "lbctl")
+    (pod,) = cluster.get("pods", "-n", SYSTEM, "--selector=component=controller")["items"]
+    lbctl = ("exec", "-n", SYSTEM, pod["metadata"]["name"], "--", "lbctl")
     explained = cluster.kubectl(*lbctl, "explain", "default/web", "--socket=/run/metallb/controller.sock", check=False)
     assert "192.168.20.20 from pool" in explained
     node = pod["spec"]["nodeName"]
@@ -24,19 +24,19 @@ def drain_the_controller(cluster: Cluster) -> None:
 
 
 def restart_the_speakers(cluster: Cluster) -> None:
-    cluster.kubectl("rollout", "restart", "daemonset/speaker", "-n", NAMESPACE)
+    cluster.kubectl("rollout", "restart", "daemonset/speaker", "-n", SYSTEM)
 
     def doctor_sees_the_rollout() -> bool:
         results = json.loads(cluster.lbctl("doctor", "--output=json").stdout)
         components = [result for result in results if result["group"] == "processes"]
         assert [finding for result in components for finding in result["findings"]] == []
         codes = {warning["code"] for result in components for warning in result["warnings"]}
-        return "LB156" in codes or cluster.rolled_out(NAMESPACE)
+        return "LB156" in codes or cluster.rolled_out(SYSTEM)
 
     wait_for(doctor_sees_the_rollout, "the rollout")
     waited = cluster.lbctl("status", "--wait")
     assert waited.returncode == 0, waited.stdout + waited.stderr
-    assert cluster.get("daemonset/speaker", "-n", NAMESPACE)["status"]["updatedNumberScheduled"] == len(cluster.nodes)
+    assert cluster.get("daemonset/speaker", "-n", SYSTEM)["status"]["updatedNumberScheduled"] == len(cluster.nodes)
 
 
 def conditions(cluster: Cluster) -> set[str]:
@@ -47,7 +47,7 @@ def conditions(cluster: Cluster) -> set[str]:
 def test_the_manifests_serve_a_client_and_uninstall_leaves_nothing(cluster_to_uninstall: Cluster) -> None:
     cluster = cluster_to_uninstall
     cluster.kubectl("delete", "service/web")
-    cluster.kubectl("delete", "l2advertisements,ipaddresspools", "--all", "-n", NAMESPACE)
+    cluster.kubectl("delete", "l2advertisements,ipaddresspools", "--all", "-n", SYSTEM)
 
     cluster.kubectl("apply", "-f", "docs/tutorial/iptool.yaml")
     cluster.kubectl("expose", "deployment", "web", "--port", "80", "--type", "LoadBalancer")

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 import pytest
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.waiting import wait_for
 from tests.cluster.services import DUAL_STACK_POOL, create_service
@@ -61,7 +61,7 @@ def test_layer2_and_bgp_survive_a_power_cut_and_the_node_returns(cluster: Cluste
     """One test for both protocols, because the boot takes most of its time."""
     bird = cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
-    cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
+    cluster.kubectl("delete", "bgppeer/r2", "-n", SYSTEM)
     layer2, (routed,) = cluster.external_ip("web"), create_service(cluster, "routed", "routed")
 
     def wait_for_next_hops(nodes: set[str]) -> None:

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import images
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness.client import Client, clean_for_s
 from lab.harness.site import load_balancer, usual_owner
@@ -68,7 +68,7 @@ METALLB_IMAGE = "localhost/metallb:bench"
 def install_chart(cluster: Cluster, folder: Path) -> None:
     """k3s's Helm controller runs the same, whenever it repeats its job."""
     values = f"--set=fullnameOverride=metallb,standInImage={METALLB_IMAGE}"
-    cluster.helm("upgrade", "--install", "metallb", stand_in(folder), f"--namespace={NAMESPACE}", "--create-namespace", values)
+    cluster.helm("upgrade", "--install", "metallb", stand_in(folder), f"--namespace={SYSTEM}", "--create-namespace", values)
 
 
 @pytest.fixture
@@ -157,7 +157,7 @@ def printed_plan(clone: Clone) -> str:
 
 
 def pod_images(cluster: Cluster) -> set[str]:
-    pods = cluster.get("pods", "-n", NAMESPACE)["items"]
+    pods = cluster.get("pods", "-n", SYSTEM)["items"]
     return {pod["spec"]["containers"][0]["image"] for pod in pods if "deletionTimestamp" not in pod["metadata"]}
 
 
@@ -168,7 +168,7 @@ def roll_out(cluster: Cluster, clone: Clone, command: str, image: str) -> None:
 
 
 def replace_speaker(cluster: Cluster, node: str) -> None:
-    selection = ("-n", NAMESPACE, "--selector=app.kubernetes.io/component=speaker", f"--field-selector=spec.nodeName={node}")
+    selection = ("-n", SYSTEM, "--selector=app.kubernetes.io/component=speaker", f"--field-selector=spec.nodeName={node}")
     cluster.kubectl("delete", "pods", *selection)
     wait_for(lambda: node in nodes_running(cluster.get("pods", *selection)["items"], product().image), f"a speaker on {node}")
 
@@ -180,7 +180,7 @@ def fails_over_fast(cluster: Cluster, node: str, names: list[str]) -> bool:
 
 
 def configuration(cluster: Cluster) -> dict[str, object]:
-    resources = cluster.get("ipaddresspools,l2advertisements", "-n", NAMESPACE)["items"]
+    resources = cluster.get("ipaddresspools,l2advertisements", "-n", SYSTEM)["items"]
     return {resource["metadata"]["uid"]: resource["spec"] for resource in resources}
 
 
@@ -230,10 +230,10 @@ def tainted_cluster(empty_cluster: Cluster, ips: dict[str, str], installer: str,
     cluster = empty_cluster
     if installer == "helm":
         value = f"--set-json=controller.tolerations={json.dumps([TOLERATION])}"
-        cluster.helm("upgrade", "metallb", tmp_path / "metallb", f"--namespace={NAMESPACE}", "--reuse-values", value)
+        cluster.helm("upgrade", "metallb", tmp_path / "metallb", f"--namespace={SYSTEM}", "--reuse-values", value)
     else:
         patch = json.dumps({"spec": {"template": {"spec": {"tolerations": [TOLERATION]}}}})
-        cluster.kubectl("patch", "deployment/controller", f"--namespace={NAMESPACE}", f"--patch={patch}")
+        cluster.kubectl("patch", "deployment/controller", f"--namespace={SYSTEM}", f"--patch={patch}")
     cluster.kubectl("taint", "nodes", "--all", f"{CONTROL_PLANE}:NoSchedule")
     cluster.wait_installed()
     wait_for_usual_nodes(cluster, ips)
@@ -304,7 +304,7 @@ def test_a_helm_chart_neither_brings_metallb_back_nor_deletes_the_pools(
 
     clone.shell(f"kubectl delete {HELM_CHART} --timeout=60s")
     # The controller would have done this without the annotation.
-    clone.shell(f"kubectl delete crd helmcharts.helm.cattle.io && helm uninstall metallb -n {NAMESPACE}")
+    clone.shell(f"kubectl delete crd helmcharts.helm.cattle.io && helm uninstall metallb -n {SYSTEM}")
     assert configuration(cluster) == before["configuration"]
     assert max(migration.values()) <= ROLLOUT_MAX_S
 
@@ -317,13 +317,13 @@ def test_later_runs_of_deploy_lose_nothing(empty_cluster: Cluster, ips: dict[str
     with losses(cluster, ips, "migration, with a cold ARP cache") as migration, cold_arp_cache(cluster):
         roll_out(cluster, clone, block_in(plan), product().image)
 
-    clone.shell(f"helm get values metallb -n {NAMESPACE} -o yaml > values.yaml")
+    clone.shell(f"helm get values metallb -n {SYSTEM} -o yaml > values.yaml")
     clone.deploy(USUAL)
     before = users_state(cluster)
     assert before["ips"] == assigned
 
-    clone.shell(f"helm uninstall metallb -n {NAMESPACE}")
-    wait_for(lambda: not cluster.get("pods", "-n", NAMESPACE)["items"], "the Pods to end")
+    clone.shell(f"helm uninstall metallb -n {SYSTEM}")
+    wait_for(lambda: not cluster.get("pods", "-n", SYSTEM)["items"], "the Pods to end")
     clone.deploy(USUAL)
     wait_for_usual_nodes(cluster, ips)
     assert users_state(cluster) == before
@@ -341,7 +341,7 @@ def test_an_unfinished_migration_fails_over_and_marks_pods_only_by_a_majority_of
     """n3 keeps MetalLB's speaker, which does not vote."""
     cluster = empty_cluster
     values = "--set=speaker.updateStrategy.type=OnDelete"
-    cluster.helm("upgrade", "metallb", CHART, f"--namespace={NAMESPACE}", "--reuse-values", values)
+    cluster.helm("upgrade", "metallb", CHART, f"--namespace={SYSTEM}", "--reuse-values", values)
     with losses(cluster, ips, "two nodes, with a cold ARP cache") as migration, cold_arp_cache(cluster):
         for node in ("n1", "n2"):
             replace_speaker(cluster, node)

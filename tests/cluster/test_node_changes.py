@@ -6,7 +6,7 @@ import pytest
 
 from lab.clients.kubectl import CommandError
 from lab.cluster import with_containers
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults.model import Kill
 from lab.harness import events, testbed
 from lab.harness.site import BASIC
@@ -41,7 +41,7 @@ def test_a_single_node_announces_after_each_of_ten_boots_with_another_address(tm
     with skip_if_missing(), with_containers.running(tmp_path, nodes=1) as cluster:
         node = cluster.topology.node("n1")
         testbed.install(cluster, *BASIC)
-        cluster.kubectl("set", "env", "ds/speaker", "-n", NAMESPACE, "-c", "speaker", f"METALLB_ML_BIND_ADDR={node.ip}")
+        cluster.kubectl("set", "env", "ds/speaker", "-n", SYSTEM, "-c", "speaker", f"METALLB_ML_BIND_ADDR={node.ip}")
         cluster.wait_installed()
         ip = cluster.deploy_web()
         kubelet = cluster.hosts["n1"].disk / "services" / "kubelet"

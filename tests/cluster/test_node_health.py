@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from ipaddress import IPv4Address
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.waiting import wait_for
@@ -27,13 +27,13 @@ def wait_moved(cluster: Cluster, ip: str, owner: str) -> None:
 
 @contextmanager
 def speakers_patched(cluster: Cluster, pod_spec: dict) -> Iterator[None]:
-    cluster.kubectl("patch", "ds/speaker", "-n", NAMESPACE, "-p", json.dumps({"spec": {"template": {"spec": pod_spec}}}))
+    cluster.kubectl("patch", "ds/speaker", "-n", SYSTEM, "-p", json.dumps({"spec": {"template": {"spec": pod_spec}}}))
     cluster.wait_installed()
     try:
         yield
     finally:
         cluster.heal()
-        cluster.kubectl("rollout", "undo", "ds/speaker", "-n", NAMESPACE)
+        cluster.kubectl("rollout", "undo", "ds/speaker", "-n", SYSTEM)
         cluster.wait_nodes()
         cluster.wait_installed()
 
@@ -42,7 +42,7 @@ def rotate_the_memberlist_key(cluster: Cluster) -> None:
     """Follow the manual: the deleted Secret returns, the speakers add its key, and a rollout revokes the old one."""
 
     def key() -> str:
-        return cluster.kubectl("get", "secret/memberlist", "-n", NAMESPACE, "--ignore-not-found", "-ojsonpath={.data}")
+        return cluster.kubectl("get", "secret/memberlist", "-n", SYSTEM, "--ignore-not-found", "-ojsonpath={.data}")
 
     delete, *restart = (shlex.split(line) for line in re.findall(r"^ +kubectl (.*)", ROTATION, re.MULTILINE))
     old = key()
@@ -72,7 +72,7 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
     """One test for both, because the rollout takes most of its time, and only new speakers log their first probes."""
     bird = cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
-    cluster.kubectl("delete", "bgppeer/r2", "-n", NAMESPACE)
+    cluster.kubectl("delete", "bgppeer/r2", "-n", SYSTEM)
     ip, (routed,) = cluster.external_ip("web"), create_service(cluster, "forwarded", "routed")
     wait_for(lambda: len(bird.kernel().get(f"{routed}/32", ())) == 3, "three next hops", retry=CommandError)
     owner = owner_of(cluster, ip)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import images
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults.model import Kill
 from lab.waiting import wait_for
 from lbctl.facts.api import parse_daemon
@@ -53,7 +53,7 @@ def expose_web(cluster: Cluster) -> None:
 def assert_service_answers(cluster: Cluster, image: str) -> None:
     ip = cluster.external_ip("web")
     wait_for(lambda: cluster.curl(ip), f"an answer from {ip}")
-    pods = cluster.get("pods", "-n", NAMESPACE)["items"]
+    pods = cluster.get("pods", "-n", SYSTEM)["items"]
     assert {container["image"] for pod in pods for container in pod["spec"]["containers"]} == {image}
 
 
@@ -74,7 +74,7 @@ def test_the_published_chart_installs_the_published_image(empty_cluster: Cluster
         REGISTRY={REGISTRY}/owner
         kubectl apply -f manifests/base/00-namespace.yaml
         {install.replace("values.yaml", "values.example.yaml")}
-        kubectl rollout status deployment/controller -n {NAMESPACE}
+        kubectl rollout status deployment/controller -n {SYSTEM}
     """)
     empty_cluster.apply(pool)
     expose_web(empty_cluster)
@@ -103,7 +103,7 @@ def test_make_deploy_installs_and_upgrades_with_a_node_off(empty_cluster: Cluste
     deploy = f"{command} BUILDER=podman VALUES={values} --assume-old=set-up-python"
 
     def nodes_with_ready_speaker(*flags: str) -> set[str]:
-        pods = map(parse_daemon, cluster.get("pods", "-n", NAMESPACE, "--selector=component=speaker")["items"])
+        pods = map(parse_daemon, cluster.get("pods", "-n", SYSTEM, "--selector=component=speaker")["items"])
         return {pod.node for pod in pods if pod and pod.ready and {*flags} <= {*pod.arguments}}
 
     cluster.inject(Kill("n3"))
@@ -129,9 +129,9 @@ def test_make_deploy_installs_and_upgrades_with_a_node_off(empty_cluster: Cluste
     (finish_rollout,) = re.findall(r"(?m)^Fix: .*`(kubectl .*?patch daemonset.*)`", printed)
     user.shell(finish_rollout)
     wait_for(lambda: nodes_with_ready_speaker("--fast-failover", "--log-level=debug") == {"n1", "n2"}, "the new speakers")
-    assert cluster.get("daemonset/speaker", "-n", NAMESPACE)["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == 1
+    assert cluster.get("daemonset/speaker", "-n", SYSTEM)["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == 1
     (upgrade,) = re.findall(r"(?m)^\$ (helm upgrade (?!.*--dry-run).*)", printed)
     user.shell(upgrade)  # The patches have left no field conflict.
 
-    cluster.helm("uninstall", "metallb", "-n", NAMESPACE)
-    assert cluster.get("ipaddresspool/default", "-n", NAMESPACE)["spec"]["addresses"] == ["192.168.20.20-192.168.20.39"]
+    cluster.helm("uninstall", "metallb", "-n", SYSTEM)
+    assert cluster.get("ipaddresspool/default", "-n", SYSTEM)["spec"]["addresses"] == ["192.168.20.20-192.168.20.39"]

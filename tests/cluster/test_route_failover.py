@@ -16,7 +16,7 @@ import pytest
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events, workloads
 from lab.harness.client import Client
 from lab.harness.connections import Connections
@@ -131,7 +131,7 @@ class RoutedSite(Cluster):
             self._router_of[target.name] = machine
 
     def annotate(self, change):
-        self.kubectl("annotate", "bgpadvertisements", "--all", "-n", NAMESPACE, f"{ROUTE_FAILOVER}{change}")
+        self.kubectl("annotate", "bgpadvertisements", "--all", "-n", SYSTEM, f"{ROUTE_FAILOVER}{change}")
 
     def statuses(self):
         return asyncio.run(self.speaker_statuses()).values()
@@ -164,7 +164,7 @@ class RoutedSite(Cluster):
             return True
 
         self.wait_nodes()
-        self.wait_for_pods(NAMESPACE)
+        self.wait_for_pods(SYSTEM)
         self.wait_for_pods()
         wait_for(is_calm, "a calm cluster", retry=(AssertionError, CommandError))
 

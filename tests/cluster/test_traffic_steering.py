@@ -14,7 +14,7 @@ import pytest
 
 from config.model import EXCLUDE_LABEL
 from lab.clients.kubectl import CommandError, custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.waiting import wait_for
@@ -106,9 +106,9 @@ def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_befor
 @recommended
 def test_without_the_capability_detection_stays_patient_and_doctor_says_why(cluster: Cluster) -> None:
     ip, path = cluster.external_ip("web"), "/spec/template/spec/containers/0/securityContext/capabilities/add"
-    added = cluster.get("daemonset/speaker", "-n", NAMESPACE)["spec"]["template"]["spec"]["containers"][0]["securityContext"]
+    added = cluster.get("daemonset/speaker", "-n", SYSTEM)["spec"]["template"]["spec"]["containers"][0]["securityContext"]
     patch = [{"op": "remove", "path": f"{path}/{added['capabilities']['add'].index('NET_ADMIN')}"}]
-    cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--type=json", f"--patch={json.dumps(patch)}")
+    cluster.kubectl("patch", "daemonset/speaker", "-n", SYSTEM, "--type=json", f"--patch={json.dumps(patch)}")
     events.replace_all_speakers(cluster)
     wait_healthy(cluster)
     assert "NET_ADMIN" in cluster.lbctl("doctor").stdout
@@ -118,7 +118,7 @@ def test_without_the_capability_detection_stays_patient_and_doctor_says_why(clus
         events.interrupt_link(cluster, owner(cluster, ip), 1.5)
         wait_until_all_succeed(cluster, ip)
     assert "pods_marked_not_ready" not in logs(cluster)
-    cluster.kubectl("rollout", "undo", "daemonset/speaker", "-n", NAMESPACE)
+    cluster.kubectl("rollout", "undo", "daemonset/speaker", "-n", SYSTEM)
     events.replace_all_speakers(cluster)
 
 
@@ -127,7 +127,7 @@ def test_without_the_capability_detection_stays_patient_and_doctor_says_why(clus
 def test_a_rollout_breaks_no_connection_even_while_a_node_drains(cluster: Cluster) -> None:
     def rollout() -> None:
         events.roll_out_speakers(cluster)
-        wait_for(lambda: cluster.rolled_out(NAMESPACE), "the rollout", retry=CommandError)
+        wait_for(lambda: cluster.rolled_out(SYSTEM), "the rollout", retry=CommandError)
 
     ip = cluster.external_ip("web")
     first = owner(cluster, ip)

@@ -8,7 +8,7 @@ import trustme
 
 from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster import images
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import SYSTEM
 from lab.waiting import wait_for
 from tests.cluster.clones import clone_for, next_build
 from tests.support.marks import long
@@ -33,7 +33,7 @@ def deploy(clone, cluster, values):
     """Deploy once, and wait until the webhooks work without the previous controller."""
     clone.values.write_text(json.dumps(values))
     clone.deploy(VARIABLES)
-    controllers = ("pods", "-n", NAMESPACE, "--selector=component=controller")
+    controllers = ("pods", "-n", SYSTEM, "--selector=component=controller")
     wait_for(lambda: len(cluster.get(*controllers)["items"]) == 1, "the previous controller to end")
     wait_for(lambda: rejects_and_converts(cluster), "both kinds of webhook to work", retry=CommandError)
 
@@ -52,11 +52,9 @@ def test_changing_to_an_own_certificate_and_back_takes_one_run_each(empty_cluste
 
     authority = trustme.CA()
     own_ca = authority.cert_pem.bytes().decode()
-    issued = authority.issue_cert(f"metallb-webhook-service.{NAMESPACE}.svc")
+    issued = authority.issue_cert(f"metallb-webhook-service.{SYSTEM}.svc")
     pair = {"tls.crt": issued.cert_chain_pems[0].bytes().decode(), "tls.key": issued.private_key_pem.bytes().decode()}
-    cluster.apply(
-        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own", "namespace": NAMESPACE}, "stringData": pair}
-    )
+    cluster.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "own", "namespace": SYSTEM}, "stringData": pair})
     with_own = {"tls": {"webhookSecret": "own", "webhookCA": own_ca}}
     deploy(clone, cluster, with_own)
     assert own_ca in trusted(cluster)
@@ -65,7 +63,7 @@ def test_changing_to_an_own_certificate_and_back_takes_one_run_each(empty_cluste
     assert own_ca not in trusted(cluster)
 
     deploy(clone, cluster, with_own)
-    cluster.kubectl("delete", "secret/metallb-webhook-cert", "-n", NAMESPACE)
+    cluster.kubectl("delete", "secret/metallb-webhook-cert", "-n", SYSTEM)
     deploy(clone, cluster, with_own)
     assert trusted(cluster) == own_ca
-    cluster.kubectl("delete", "secret/own", "-n", NAMESPACE)
+    cluster.kubectl("delete", "secret/own", "-n", SYSTEM)

@@ -2,14 +2,14 @@
 
 import json
 
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.waiting import wait_for
 
 CONFIGURATION = "validatingwebhookconfiguration/metallb-webhook-configuration"
 
 
 def verdict(cluster: Cluster, *flags: str) -> str:
-    results = json.loads(cluster.lbctl("doctor", "--output=json", f"--metallb-namespace={NAMESPACE}", *flags).stdout)
+    results = json.loads(cluster.lbctl("doctor", "--output=json", f"--metallb-namespace={SYSTEM}", *flags).stdout)
     (result,) = (result for result in results if "reaches the webhook" in result["claim"])
     assert {finding["code"] for finding in result["findings"] + result["warnings"]} <= {"LB170"}
     return result["status"]
@@ -26,11 +26,11 @@ def configure(cluster: Cluster, port: int, policy: str) -> None:
 
 
 def test_doctor_reports_an_unreachable_webhook(cluster: Cluster) -> None:
-    pools = cluster.kubectl("get", "ipaddresspools", "-n", NAMESPACE, "--output=name")
-    cluster.kubectl("create", "rolebinding", "viewer", "-n", NAMESPACE, "--clusterrole=view", "--user=viewer")
+    pools = cluster.kubectl("get", "ipaddresspools", "-n", SYSTEM, "--output=name")
+    cluster.kubectl("create", "rolebinding", "viewer", "-n", SYSTEM, "--clusterrole=view", "--user=viewer")
     for port, policy, status in ((444, "Ignore", "WARN"), (444, "Fail", "FAIL"), (443, "Ignore", "OK")):
         configure(cluster, port, policy)
         wait_for(lambda status=status: verdict(cluster) == status, f"the status {status}")
     assert verdict(cluster, "--as=viewer") == "SKIP"
-    assert cluster.kubectl("get", "ipaddresspools", "-n", NAMESPACE, "--output=name") == pools
-    cluster.kubectl("delete", "rolebinding", "viewer", "-n", NAMESPACE)
+    assert cluster.kubectl("get", "ipaddresspools", "-n", SYSTEM, "--output=name") == pools
+    cluster.kubectl("delete", "rolebinding", "viewer", "-n", SYSTEM)

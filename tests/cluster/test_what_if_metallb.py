@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import SYSTEM
 from lab.faults import model as faults
 from lab.harness.client import Client, clean_for_s
 from lab.harness.testbed import load_metallb
@@ -60,7 +60,7 @@ def test_neither_outage_exceeds_what_was_predicted_before_the_switch(empty_clust
     shared_cluster.require_admission_policies()
     image = load_metallb(cluster, METALLB.both(NEWEST_METALLB))
     values = f"--set=fullnameOverride=metallb,standInImage={image}"
-    cluster.helm("install", "metallb", stand_in(tmp_path), f"--namespace={NAMESPACE}", "--create-namespace", values)
+    cluster.helm("install", "metallb", stand_in(tmp_path), f"--namespace={SYSTEM}", "--create-namespace", values)
     cluster.wait_installed()
     ips = {"web": cluster.deploy_web()}
     (ips["local"],) = create_service(cluster, "local", "default", externalTrafficPolicy="Local")
@@ -85,7 +85,7 @@ def test_neither_outage_exceeds_what_was_predicted_before_the_switch(empty_clust
     cluster.heal()
     cluster.wait_nodes()
     cluster.wait_installed()
-    cluster.helm("upgrade", "metallb", CHART, f"--namespace={NAMESPACE}", "--reuse-values")
+    cluster.helm("upgrade", "metallb", CHART, f"--namespace={SYSTEM}", "--reuse-values")
     cluster.wait_installed()
     cluster.wait_installed("default")
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.routers import fabric
 from lab.routers.model import EXTERNAL, Bfd, Kind, Neighbor, Router

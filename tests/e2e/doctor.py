@@ -7,7 +7,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from io import StringIO
 from typing import Any
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lbctl.__main__ import main
 from lbctl.facts.sockets import find_sockets
 from tests.support.labs import Lab

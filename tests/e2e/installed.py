@@ -15,7 +15,7 @@ from typing import Any, Final
 import yaml
 
 from lab.clients.kubeconfig import admin_credentials
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import Stage, configurable
 from lab.observation import daemons
 from lab.waiting import until

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
-from lab.cluster.handle import MANIFESTS, NAMESPACE
+from lab.cluster.handle import MANIFESTS, SYSTEM
 from lab.harness import events
 from lab.network import netns
 from lab.waiting import wait_for
@@ -26,7 +26,7 @@ LISTEN = "127.0.0.1:9090"
 
 def target(pod):
     container = pod["name"].partition("-")[0]
-    labels = {"namespace": NAMESPACE, "pod": pod["name"], "container": container, "endpoint": "metricshttps"}
+    labels = {"namespace": SYSTEM, "pod": pod["name"], "container": container, "endpoint": "metricshttps"}
     return {"targets": [f"{pod['ip']}:9120"], "labels": labels}
 
 
@@ -75,8 +75,8 @@ def test_alerts_fire_without_an_api_server_and_for_a_daemon_that_cannot_be_scrap
         installed.install(lab)
         handle = lab.handle
         lab.user.run("apply", "-f", MONITORING / "access.yaml")
-        token = lab.user.run("create", "token", "metrics-reader", "-n", NAMESPACE).strip()
-        unauthorized = lab.user.run("create", "token", "default", "-n", NAMESPACE).strip()
+        token = lab.user.run("create", "token", "metrics-reader", "-n", SYSTEM).strip()
+        unauthorized = lab.user.run("create", "token", "default", "-n", SYSTEM).strip()
         speakers = {pod["node"]: pod for pod in handle.pods("speaker-")}
         pods = [*speakers.values(), *handle.pods("controller-")]
         names = {pod["name"] for pod in pods}

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
+from lab.cluster.handle import SYSTEM
 from lab.faults.model import ApiStop
 from lab.harness import events
 from lab.harness.peering import peered
-from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.observation import daemons
 from lab.routers import fabric as routers

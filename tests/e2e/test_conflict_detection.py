@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.waiting import wait_for
 from tests.e2e.installed import install, opened
 from tests.e2e.workloads import a_deployment, curl

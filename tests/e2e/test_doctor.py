@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from lab.cluster.handle import SYSTEM
 from lab.faults.model import Partition
-from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.supervision import control
 from lab.waiting import WaitTimeoutError, wait_for

@@ -14,8 +14,8 @@ import pytest
 import pytest_asyncio
 
 from lab.clients.kubectl import basic_documents
+from lab.cluster.handle import SYSTEM
 from lab.harness import events
-from lab.harness.site import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
 from lab.waiting import until
 from metallb_py.kube.resources import EVENTS, SERVICES, resource_of

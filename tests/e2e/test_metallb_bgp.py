@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE
 from lab.observation import daemons
 from lab.routers.watch import watching

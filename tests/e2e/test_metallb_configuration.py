@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.waiting import until
 from metallb_py.kube.configuration_state import STATES
 from metallb_py.kube.resources import NODES, SECRETS, resource_of

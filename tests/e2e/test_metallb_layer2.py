@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.waiting import until
 from metallb_py.kube.objects import RawObject

@@ -20,7 +20,7 @@ from config.crd import structural
 from config.kinds import KINDS
 from controller.webhooks.certificates import VALIDATORS, VALIDATORS_NAME, host_name
 from controller.webhooks.pki import CertificateBundle, Renewal, ca_certificate, from_data, renewed
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.paths import REPO_ROOT
 from lab.waiting import until
 from metallb_py.kube.client import PatchKind

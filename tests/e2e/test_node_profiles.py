@@ -21,7 +21,7 @@ import pytest
 from config.gateway import GATEWAY
 from config.model import EXCLUDE_LABEL
 from lab.clients.kubectl import CommandError, basic_documents, custom_resource
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.observation import daemons
 from lab.routers import fabric
 from lab.routers.model import IPV4, IPV6, Kind, Neighbor, Router

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from lab.cluster.handle import SYSTEM
 from lab.harness import events
 from lab.harness.peering import FROM_POOL, peered
-from lab.harness.site import SYSTEM
 from lab.harness.stage import Stage
 from lab.routers import fabric
 from lab.waiting import until

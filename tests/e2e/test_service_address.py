@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from lab.cluster.handle import SYSTEM
 from lab.harness import events
-from lab.harness.site import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
 from lab.supervision.cleanup import leftovers
 from lab.waiting import until, wait_for

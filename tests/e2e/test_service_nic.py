@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import NAMESPACE
 from lab.waiting import until
 from tests.e2e.processes import ip

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from api_ip.interface import Interface
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.network.setns import inside
 from metallb_py.kube.objects import SERVICE_NAME_LABEL
 from metallb_py.kube.resources import ENDPOINT_SLICES, IP_ADDRESS_POOLS

@@ -23,7 +23,7 @@ from lab.bench.support.host_load import HostLoad
 from lab.bench.support.installs import COMPONENT, METALLB, Install, add_checkouts_option, installs_of
 from lab.bench.support.pod_memory import pod_sizes
 from lab.cluster import downloads
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.cluster.with_containers import running
 from lab.harness import testbed
 from lab.harness.site import apply_manifests
@@ -61,7 +61,7 @@ def set_up(stack: ExitStack, install: Install, images: Mapping[Path, bytes]) -> 
 def _flow_schema() -> dict[str, object]:
     """The API server's metrics name no user, but they count the requests of each FlowSchema."""
     rule = {
-        "subjects": [{"kind": "ServiceAccount", "serviceAccount": {"name": "controller", "namespace": NAMESPACE}}],
+        "subjects": [{"kind": "ServiceAccount", "serviceAccount": {"name": "controller", "namespace": SYSTEM}}],
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"], "clusterScope": True}],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
     }

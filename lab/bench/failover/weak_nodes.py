@@ -26,11 +26,11 @@ from lab.bench.support.table import by_column
 from lab.bench.support.testbed import CLEAN_S, has_recovered
 from lab.clients.kubectl import CommandError
 from lab.cluster import downloads
-from lab.cluster.handle import Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events
 from lab.harness.backoff import shows_backoff
 from lab.harness.client import Client, Traffic, clean_for_s
-from lab.harness.site import SYSTEM, usual_owner
+from lab.harness.site import usual_owner
 from lab.harness.stage import Stage
 from lab.harness.testbed import RATE, TIMEOUT_S
 from lab.harness.traffic import Target

@@ -25,9 +25,9 @@ from lab.bench.support.documents import Document, endpoint_slice
 from lab.bench.support.labs import fresh_lab
 from lab.bench.support.table import Report
 from lab.cluster import downloads
+from lab.cluster.handle import SYSTEM
 from lab.harness import events, peering
 from lab.harness.peering import FROM_POOL, POOL
-from lab.harness.site import SYSTEM
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.observation import process_stats
 from lab.routers import fabric

@@ -16,7 +16,8 @@ import yaml
 from config import crd
 from lab.bench.support.api_server import ApiServer, api_server, child
 from lab.clients.kubectl import custom_resource
-from lab.harness.site import SYSTEM, load_balancer
+from lab.cluster.handle import SYSTEM
+from lab.harness.site import load_balancer
 from lab.waiting import until
 from metallb_py.kube import objects
 from metallb_py.kube.errors import KubeError

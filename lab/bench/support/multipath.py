@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection
 from typing import Final
 
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import SYSTEM
 from lab.harness.testbed import DIRECT, Testbed
 from lab.observation import daemons
 from lab.waiting import wait_for
@@ -19,7 +19,7 @@ WEB_TARGETS: Final = ("bgp-local", DIRECT + "bgp-local", "bgp-cluster", DIRECT +
 def prepare(bed: Testbed) -> None:
     """Leave BGP as the only protocol, and let the router hash as a separate machine would."""
     bed.cluster.user.delete("Service", "web", namespace="default")
-    bed.cluster.kubectl("delete", "l2advertisement/default", "--namespace", NAMESPACE)
+    bed.cluster.kubectl("delete", "l2advertisement/default", "--namespace", SYSTEM)
     bed.cluster.hash_by_headers(bed.cluster.topology.routers[0].name)
 
 

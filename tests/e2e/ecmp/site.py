@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from lab.clients.kubectl import custom_resource
-from lab.cluster.handle import Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events
 from lab.harness.client import Client
 from lab.harness.connections import Connection
-from lab.harness.site import SYSTEM, apply_manifests
+from lab.harness.site import apply_manifests
 from lab.network.topology import CONTROL_PLANE
 from lab.paths import Paths
 from lab.routers import fabric

@@ -14,10 +14,9 @@ from ipaddress import ip_network
 from typing import Final
 
 from lab.clients.kubectl import CommandError
-from lab.cluster.handle import Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness import events
 from lab.harness.client import Client
-from lab.harness.site import SYSTEM
 from lab.harness.traffic import PATIENT_LIMIT_S
 from lab.network import netns
 from lab.network.topology import CLIENT

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
+from lab.cluster.handle import SYSTEM
 from lab.cluster.host import Service
 from lab.harness import events
-from lab.harness.site import SYSTEM
 from lab.waiting import wait_for
 from tests.e2e.everyday.oracle import PAUSE_S, Event
 from tests.e2e.everyday.site import OTHER, VICTIM, EverydaySite

@@ -15,11 +15,11 @@ from operator import attrgetter
 from typing import Final
 
 from lab.clients.kubectl import CommandError, Kubectl
-from lab.cluster.handle import Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.cluster.host import Service as HostService
 from lab.harness import events
 from lab.harness.events import WEB_LABEL
-from lab.harness.site import BASIC, SYSTEM, apply_manifests, new_lab
+from lab.harness.site import BASIC, apply_manifests, new_lab
 from lab.harness.traffic import Target
 from lab.paths import REPO_ROOT, Paths
 from lab.supervision import lifecycle

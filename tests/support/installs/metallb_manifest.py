@@ -6,7 +6,7 @@ from typing import Any
 
 import yaml
 
-from lab.cluster.handle import MANIFESTS, NAMESPACE
+from lab.cluster.handle import MANIFESTS, SYSTEM
 from tests.support.installs.switching import TOLERATION
 
 RBAC = "rbac.authorization.k8s.io"
@@ -24,10 +24,10 @@ def manifest(image: str) -> str:
     files = [MANIFESTS / "base" / "00-namespace.yaml", *sorted((MANIFESTS / "crds").glob("*.yaml"))]
     documents = [yaml.safe_load(file.read_text()) for file in files]
     for name in ("controller", "speaker"):
-        documents.append({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": NAMESPACE}})
-        documents += _role("ClusterRole", {"name": f"{NAMESPACE}:{name}"}, CLUSTER_RULES, [name])
-    documents += _role("Role", {"name": "pod-lister", "namespace": NAMESPACE}, LOCAL_RULES, ["controller", "speaker"])
-    documents += _role("Role", {"name": "controller", "namespace": NAMESPACE}, [SECRETS], ["controller"])
+        documents.append({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": SYSTEM}})
+        documents += _role("ClusterRole", {"name": f"{SYSTEM}:{name}"}, CLUSTER_RULES, [name])
+    documents += _role("Role", {"name": "pod-lister", "namespace": SYSTEM}, LOCAL_RULES, ["controller", "speaker"])
+    documents += _role("Role", {"name": "controller", "namespace": SYSTEM}, [SECRETS], ["controller"])
     documents += [_controller(image), _speakers(image)]
     return yaml.safe_dump_all(documents)
 
@@ -35,7 +35,7 @@ def manifest(image: str) -> str:
 def _role(kind: str, metadata: dict[str, str], rules: list[Any], accounts: list[str]) -> list[dict[str, Any]]:
     common = {"apiVersion": f"{RBAC}/v1", "metadata": metadata}
     reference = {"apiGroup": RBAC, "kind": kind, "name": metadata["name"]}
-    subjects = [{"kind": "ServiceAccount", "name": name, "namespace": NAMESPACE} for name in accounts]
+    subjects = [{"kind": "ServiceAccount", "name": name, "namespace": SYSTEM} for name in accounts]
     binding = common | {"kind": f"{kind}Binding", "roleRef": reference, "subjects": subjects}
     return [common | {"kind": kind, "rules": rules}, binding]
 
@@ -89,6 +89,6 @@ def _workload(kind: str, name: str, image: str, container: dict[str, Any], pod: 
     return {
         "apiVersion": "apps/v1",
         "kind": kind,
-        "metadata": {"name": name, "namespace": NAMESPACE, "labels": labels},
+        "metadata": {"name": name, "namespace": SYSTEM, "labels": labels},
         "spec": {"selector": {"matchLabels": labels}, "template": template},
     }

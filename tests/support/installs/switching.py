@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import SYSTEM
 
 HELM_CHART = "helmcharts.helm.cattle.io/metallb -n kube-system"
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
@@ -44,7 +44,7 @@ def paste(lines: str, shell: str, folder: Path, environment: Mapping[str, str], 
 
 
 def helm_chart() -> str:
-    spec = {"repo": "https://charts.example.org/metallb", "chart": "metallb", "targetNamespace": NAMESPACE}
+    spec = {"repo": "https://charts.example.org/metallb", "chart": "metallb", "targetNamespace": SYSTEM}
     metadata = {"name": "metallb", "namespace": "kube-system", "finalizers": ["wrangler.cattle.io/on-helm-chart-remove"]}
     return yaml.safe_dump({"apiVersion": "helm.cattle.io/v1", "kind": "HelmChart", "metadata": metadata, "spec": spec})
 

@@ -22,7 +22,8 @@ from lab.bench.support.host_load import HostLoad
 from lab.bench.support.installs import METALLB, Install, add_checkouts_option, installed, installs_of
 from lab.bench.support.labs import fresh_lab
 from lab.cluster import downloads
-from lab.harness.site import SYSTEM, usual_owner
+from lab.cluster.handle import SYSTEM
+from lab.harness.site import usual_owner
 from lab.harness.stage import BACKENDS, NAMESPACE, Stage
 from lab.network.namespaces import can_connect
 from lab.network.setns import inside

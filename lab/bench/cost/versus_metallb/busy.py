@@ -20,7 +20,7 @@ from lab.bench.cost.versus_metallb.parts import WRITTEN, Run
 from lab.bench.support import documents, products, table
 from lab.bench.support.labs import fresh_lab
 from lab.bench.support.watches import following
-from lab.harness.site import SYSTEM
+from lab.cluster.handle import SYSTEM
 from lab.harness.stage import NAMESPACE, Stage
 from lab.observation import process_stats
 from lab.observation.process_stats import CpuMeter

@@ -16,7 +16,7 @@ from typing import Final
 
 from config.rules import ROUTE_FAILOVER
 from lab.clients.kubectl import custom_resource
-from lab.cluster.handle import NAMESPACE, Cluster
+from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness.testbed import BFD_MS, Testbed, address_pool, bfd_profile, bgp_peer
 from lab.network.topology import CLIENT
 from lab.routers import fabric
@@ -45,7 +45,7 @@ class RoutedTestbed(Testbed):
             cluster.kubectl("annotate", "services", *self.ips, f"{DIRECT_RETURN}=true")
         if product in METALLB_READY_S:
             patch = json.dumps({"spec": {"minReadySeconds": METALLB_READY_S[product]}})
-            cluster.kubectl("patch", "daemonset/speaker", "-n", NAMESPACE, "--patch", patch)
+            cluster.kubectl("patch", "daemonset/speaker", "-n", SYSTEM, "--patch", patch)
 
     def wait_calm(self, *, unrestarted: bool = False) -> None:
         """Also wait until the options are in effect, so that no run is credited to one that was off."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from lab.cluster.handle import NAMESPACE
+from lab.cluster.handle import SYSTEM
 from lab.cluster.stacked import Role
 from lab.harness import events
 from lab.harness.testbed import DNS, NGINX, TIMEOUT_S, TWO_TIERS, Testbed
@@ -169,7 +169,7 @@ def _reboot(seconds: int) -> Scenario:
     )
 
 
-_speaker_rollout: Final = partial(_rolling_update, "speaker", namespace=NAMESPACE)
+_speaker_rollout: Final = partial(_rolling_update, "speaker", namespace=SYSTEM)
 _lasting: Final = partial(Scenario, lasting=True, watch_s=8, limit_s=20)
 _ours_only: Final = partial(_lasting, watch_s=15, limit_s=70, products=("default",))
 _behind_ingress: Final = partial(
