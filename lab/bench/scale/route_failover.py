@@ -8,6 +8,8 @@ a Pod on each node, except for two Local ones, which are the first and the last 
     a power cut             until when requests to the two Local Services fail
 
 CPU time includes nft and conntrack. It exits with 1 if a target is missed.
+
+kube-proxy sees only the endpoints of the Local Services. With those of thousands, its three copies would take two cores.
 """
 
 from __future__ import annotations
@@ -51,6 +53,8 @@ REQUEST_EVERY_S: Final = 0.02
 REQUEST_LIMIT_S: Final = 0.9
 """Shorter than the wait for a repeated SYN, which would hide a lost one."""
 TIMEOUT_S: Final = 900.0
+HIDDEN_FROM_KUBE_PROXY: Final = "service.kubernetes.io/headless"
+"""kube-proxy ignores an EndpointSlice with this label, and speakers do not."""
 
 
 class Services:
@@ -67,7 +71,10 @@ class Services:
         ]
 
     async def _create(self, name: str, policy: str = "Cluster") -> None:
-        await self._stage.kube.create(ENDPOINT_SLICES, endpoint_slice(name, self._endpoints), namespace=NAMESPACE)
+        document = endpoint_slice(name, self._endpoints)
+        if policy == "Cluster":
+            document["metadata"]["labels"][HIDDEN_FROM_KUBE_PROXY] = ""
+        await self._stage.kube.create(ENDPOINT_SLICES, document, namespace=NAMESPACE)
         spec = {"selector": None, "allocateLoadBalancerNodePorts": False, "externalTrafficPolicy": policy}
         await self._stage.create_service(name, FROM_POOL, **spec)
         self.count += 1
