@@ -14,20 +14,14 @@ MESSAGE_LIMIT: Final = 500
 
 
 class StatusCause(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
-    """A field that the server rejected."""
+    """One cause of a failure."""
 
     reason: str = ""
-    message: str = ""
-    field: str = ""
 
 
 class StatusDetails(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_defaults=True):
     """The details of a Status."""
 
-    name: str = ""
-    group: str = ""
-    kind: str = ""
-    uid: str = ""
     causes: tuple[StatusCause, ...] | None = None
     retry_after_seconds: int = 0
 
@@ -43,24 +37,13 @@ class Status(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit_def
 
 
 class KubeError(Exception):
-    """Base: the request failed. Carries the HTTP status (0: there was no response), reason, message and details."""
+    """Base: the request failed. Carries the HTTP status (0: there was no response), reason and message."""
 
-    def __init__(self, message: str, *, status: int = 0, reason: str = "", details: StatusDetails | None = None) -> None:
+    def __init__(self, message: str, *, status: int = 0, reason: str = "") -> None:
         super().__init__(message)
         self.status = status
         self.reason = reason
         self.message = message
-        self.details = details
-
-    @property
-    def causes(self) -> tuple[StatusCause, ...]:
-        """The fields that were rejected, if the server named any."""
-        return _causes_in(self.details)
-
-
-def _causes_in(details: StatusDetails | None) -> tuple[StatusCause, ...]:
-    causes = details.causes if details else None
-    return causes or ()
 
 
 class NotFound(KubeError):  # noqa: N818 - named after the situation, so that `except NotFound` reads well; as the others here
@@ -114,9 +97,8 @@ class Unreachable(KubeError):  # noqa: N818
         retry_after_s: float | None = None,
         status: int = 0,
         reason: str = "",
-        details: StatusDetails | None = None,
     ) -> None:
-        super().__init__(message, status=status, reason=reason, details=details)
+        super().__init__(message, status=status, reason=reason)
         self.phase: Phase = phase
         self.retry_after_s = retry_after_s
 
@@ -143,26 +125,18 @@ _BY_CODE: Final[Mapping[int, type[KubeError]]] = {
 def error_from_status(status: Status, *, retry_after: str = "") -> KubeError:
     """Return the error for a Status. `retry_after` is the Retry-After header; only seconds are supported."""
     message = status.message or status.reason or f"HTTP status {status.code}"
-    causes = _causes_in(status.details)
+    details = status.details or StatusDetails()
+    causes = details.causes or ()
     if status.code == 504 and any(cause.reason == "ResourceVersionTooLarge" for cause in causes):
-        return Gone(message, status=status.code, reason=status.reason, details=status.details)
+        return Gone(message, status=status.code, reason=status.reason)
     if status.code == 409 and status.reason == "AlreadyExists":
-        return AlreadyExists(message, status=status.code, reason=status.reason, details=status.details)
-    kind = _BY_CODE.get(status.code)
-    if kind is not None:
-        return kind(message, status=status.code, reason=status.reason, details=status.details)
+        return AlreadyExists(message, status=status.code, reason=status.reason)
     if status.code == 429 or status.code >= 500 or status.code == 0:
-        requested_s = status.details.retry_after_seconds if status.details else 0
-        seconds = float(retry_after) if retry_after.isdecimal() else float(requested_s)
-        return Unreachable(
-            message,
-            phase="answer",
-            retry_after_s=seconds if seconds > 0 else None,
-            status=status.code,
-            reason=status.reason,
-            details=status.details,
-        )
-    return KubeError(message, status=status.code, reason=status.reason, details=status.details)
+        seconds = float(retry_after) if retry_after.isdecimal() else float(details.retry_after_seconds)
+        retry_after_s = seconds if seconds > 0 else None
+        return Unreachable(message, phase="answer", retry_after_s=retry_after_s, status=status.code, reason=status.reason)
+    kind = _BY_CODE.get(status.code, KubeError)
+    return kind(message, status=status.code, reason=status.reason)
 
 
 def error_from_response(code: int, body: bytes, *, retry_after: str = "") -> KubeError:

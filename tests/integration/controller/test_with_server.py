@@ -249,7 +249,7 @@ class TestBrokenPools:
 async def test_api_server_rejects_malformed_pool_addresses(cluster: Cluster, entry: str) -> None:
     with pytest.raises(Invalid) as caught:
         await cluster.pool("bad", entry)
-    assert caught.value.causes[0].field == "spec.addresses[0]"
+    assert "spec.addresses[0]: Invalid value" in caught.value.message
 
 
 async def test_namespace_labels_decide_about_pinned_pools(cluster: Cluster) -> None:

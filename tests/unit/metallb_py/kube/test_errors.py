@@ -61,12 +61,6 @@ def test_already_exists_is_distinguished_from_conflict() -> None:
     assert type(error_from_status(Status(code=409, reason="Conflict"))) is Conflict
 
 
-def test_invalid_error_keeps_its_causes() -> None:
-    body = b'{"code":422,"details":{"causes":[{"field":"spec.ports","reason":"FieldValueRequired","message":"Required"}]}}'
-    assert [cause.field for cause in error_from_response(422, body).causes] == ["spec.ports"]
-    assert error_from_response(422, b"{}").causes == ()
-
-
 @pytest.mark.parametrize(
     ("retry_after", "details", "seconds"),
     [("7", "{}", 7.0), ("", '{"retryAfterSeconds": 3}', 3.0), ("soon", "{}", None), ("0", "{}", None), ("", "null", None)],
