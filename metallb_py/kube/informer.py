@@ -22,7 +22,7 @@ from metallb_py.kube.decode import EventKind, Undecoded, WatchEvent
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.errors import Abandoned, KubeError, Unreachable
 from metallb_py.kube.idle_limit import SHORTEST_S, IdleLimit
-from metallb_py.kube.lists import Lister
+from metallb_py.kube.lists import list_for_reflector
 from metallb_py.kube.objects import KeyedObject, ObjectKey
 from metallb_py.kube.resources import Resource
 from metallb_py.kube.retry import START, Backoff, NextStep, Outcome, Step, StepResult, next_step, outcome_of
@@ -111,7 +111,6 @@ class Reflector(Generic[T]):
         self._follows_crd = follows_crd
         self._watch_range_s = LONG_WATCH_S if long_watches else WATCH_S
         self._idle_limit = IdleLimit()
-        self._lister = Lister(client, resource, self._scope, consistent=consistent)
         self._rng = rng or random
         self._backoff = backoff or Backoff()
         self._version = ""
@@ -270,7 +269,9 @@ class Reflector(Generic[T]):
         self._listing_since = started
         self._list_next = False
         was_stale = started >= self.freshness.stale_at
-        listing = await self._lister.list(self._version)
+        listing = await list_for_reflector(
+            self._client, self._resource, self._scope, self._version, consistent=self._consistent
+        )
         for undecoded in listing.undecoded:
             self._log_undecoded(undecoded)
         self._check_version(listing.resource_version)

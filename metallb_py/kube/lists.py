@@ -7,7 +7,7 @@ server supports. A streaming list (WatchList) is not compressed, and would be ei
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.decode import Listing
@@ -18,24 +18,20 @@ from metallb_py.kube.resources import Resource
 T = TypeVar("T", bound=KeyedObject)
 
 
-class Lister(Generic[T]):
-    """Lists one kind; `scope` has the namespace and the selectors."""
+async def list_for_reflector(
+    client: KubeClient, resource: Resource[T], scope: dict[str, Any], known: str, *, consistent: bool
+) -> Listing[T]:
+    """Return all objects: a consistent read if `consistent`, otherwise no older than the resource version `known`.
 
-    def __init__(self, client: KubeClient, resource: Resource[T], scope: dict[str, Any], *, consistent: bool) -> None:
-        self._client = client
-        self._resource = resource
-        self._scope = scope
-        self._consistent = consistent
-
-    async def list(self, known: str) -> Listing[T]:
-        """Return all objects: a consistent read if `consistent`, otherwise no older than the resource version `known`."""
-        if not self._consistent:
-            try:
-                return await self._client.list_all(self._resource, at_least=known or "0", **self._scope)
-            except KubeError as error:
-                if _is_unavailable(error) or isinstance(error, Unauthorized | Forbidden | NotFound):
-                    raise  # A read from etcd would fail the same way, and cost more.
-        return await self._client.list_all(self._resource, **self._scope)
+    `scope` has the namespace and the selectors.
+    """
+    if not consistent:
+        try:
+            return await client.list_all(resource, at_least=known or "0", **scope)
+        except KubeError as error:
+            if _is_unavailable(error) or isinstance(error, Unauthorized | Forbidden | NotFound):
+                raise  # A read from etcd would fail the same way, and cost more.
+    return await client.list_all(resource, **scope)
 
 
 def _is_unavailable(error: KubeError) -> bool:

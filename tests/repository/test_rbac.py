@@ -69,7 +69,7 @@ SHARED: dict[str, list[Permission]] = {
     "metallb_py/kube/access_review.py post ACCESS_REVIEWS": some(
         "create", "subjectaccessreviews", "authorization.k8s.io", everywhere=True
     ),
-    "metallb_py/kube/lists.py list_all self._resource": NOT_A_CALL_OF_ITS_OWN,
+    "metallb_py/kube/lists.py list_all resource": NOT_A_CALL_OF_ITS_OWN,
     "metallb_py/kube/informer.py open_watch self._resource": NOT_A_CALL_OF_ITS_OWN,
 }
 CONTROLLER: dict[str, list[Permission]] = {

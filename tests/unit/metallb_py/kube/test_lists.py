@@ -9,7 +9,7 @@ import pytest
 
 from metallb_py.kube.decode import BATCH_BYTES, Listing, ListReader
 from metallb_py.kube.errors import Malformed, Unreachable
-from metallb_py.kube.lists import Lister
+from metallb_py.kube.lists import list_for_reflector
 from metallb_py.kube.objects import Service
 from metallb_py.kube.resources import SERVICES
 from tests.unit.metallb_py.kube.responder import Line, Request, connected, listing, responding, service
@@ -32,7 +32,7 @@ async def test_list_uses_the_watch_cache_and_gzip() -> None:
         await line.answer(200, listing(9, service("a", 1), {"metadata": {"name": "bad", "namespace": "default"}, "spec": 7}))
 
     async with responding(answer) as server, connected(server.url) as client:
-        found = await Lister(client, SERVICES, {"namespace": "default"}, consistent=False).list("")
+        found = await list_for_reflector(client, SERVICES, {"namespace": "default"}, "", consistent=False)
         assert [asked(request) for request in server.requests] == [MEMORY | {"resourceVersion": "0"}]
         assert "gzip" in server.requests[0].headers["accept-encoding"]
     assert (names(found), [one.key for one in found.undecoded], found.resource_version) == (["a"], ["default/bad"], "9")
@@ -66,7 +66,7 @@ async def test_a_rejected_list_from_the_watch_cache_falls_back_to_etcd(code) -> 
         await line.answer(code if rejected else 200, {"kind": "Status"} if rejected else listing(9, service("a", 1)))
 
     async with responding(answer) as server, connected(server.url) as client:
-        assert names(await Lister(client, SERVICES, {}, consistent=False).list("7")) == ["a"]
+        assert names(await list_for_reflector(client, SERVICES, {}, "7", consistent=False)) == ["a"]
 
 
 async def test_an_overloaded_server_is_not_made_to_read_etcd() -> None:
@@ -74,10 +74,9 @@ async def test_an_overloaded_server_is_not_made_to_read_etcd() -> None:
         await line.answer(429, {"kind": "Status"})
 
     async with responding(answer) as server, connected(server.url) as client:
-        lister = Lister(client, SERVICES, {}, consistent=False)
         for _ in range(2):
             with pytest.raises(Unreachable):
-                await lister.list("7")
+                await list_for_reflector(client, SERVICES, {}, "7", consistent=False)
         assert server.paths() == ["GET"] * 2
 
 
@@ -87,7 +86,7 @@ async def test_stale_cached_list_falls_back_to_a_consistent_list() -> None:
         await line.answer(504 if behind else 200, TOO_NEW if behind else listing(9, service("a", 1)))
 
     async with responding(answer) as server, connected(server.url) as client:
-        assert names(await Lister(client, SERVICES, {}, consistent=False).list("7")) == ["a"]
+        assert names(await list_for_reflector(client, SERVICES, {}, "7", consistent=False)) == ["a"]
         assert [asked(request) for request in server.requests] == [MEMORY, {"limit": "500"}]
 
 
@@ -96,5 +95,5 @@ async def test_consistent_list_is_read_from_etcd() -> None:
         await line.answer(200, listing(9, service("a", 1)))
 
     async with responding(answer) as server, connected(server.url) as client:
-        await Lister(client, SERVICES, {}, consistent=True).list("7")
+        await list_for_reflector(client, SERVICES, {}, "7", consistent=True)
         assert [asked(request) for request in server.requests] == [{"limit": "500"}]
