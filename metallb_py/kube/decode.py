@@ -106,7 +106,7 @@ def decode_object(resource: Resource[T], document: bytes) -> T:
     try:
         return resource.decode(document)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise Malformed(f"{resource.kind} {_key_in(document)}: {error}") from error
+        raise Malformed(f"{resource.kind} {_identify(document).key}: {error}") from error
 
 
 def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
@@ -125,7 +125,7 @@ def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
         try:
             items.append(resource.decode(raw))
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            undecoded.append(_undecoded(_key_in(raw), error))
+            undecoded.append(_undecoded(_identify(raw).key, error))
     return Listing(items, tuple(undecoded), page.metadata.resource_version), page.metadata.continue_
 
 
@@ -179,12 +179,12 @@ def _undecoded(key: ObjectKey, error: Exception) -> Undecoded:
     return Undecoded(key, str(error), cause if isinstance(cause, Exception) else None)
 
 
-def _key_in(document: bytes | msgspec.Raw) -> ObjectKey:
-    """Return the key of an object that cannot be decoded; "?" if even its metadata is unreadable."""
+def _identify(document: bytes | msgspec.Raw) -> _Identified:
+    """Identify an object that cannot be decoded. Its key is "?" if even its metadata is unreadable."""
     try:
-        return _READ_IDENTITY.decode(document).key
+        return _READ_IDENTITY.decode(document)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return ObjectKey("?")
+        return _Identified(metadata=_Name(name="?"))
 
 
 def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
@@ -205,13 +205,6 @@ def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
     try:
         view = resource.decode(parts.object)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        return _unreadable(kind, parts.object, error)
+        identity = _identify(parts.object)
+        return WatchEvent(kind, None, identity.metadata.resource_version, _undecoded(identity.key, error))
     return WatchEvent(kind, view, view.version)
-
-
-def _unreadable(kind: EventKind, document: msgspec.Raw, error: Exception) -> WatchEvent[T]:
-    try:
-        identity = _READ_IDENTITY.decode(document)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return WatchEvent(kind, None, "", _undecoded(ObjectKey("?"), error))
-    return WatchEvent(kind, None, identity.metadata.resource_version, _undecoded(identity.key, error))
