@@ -26,7 +26,7 @@ T = TypeVar("T", bound=KeyedObject)
 U = TypeVar("U")
 
 CONFIG_KINDS: Final = ("IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community")
-STATES: Final = resources.metallb("configurationstates", "ConfigurationState")
+STATES: Final = resources.resource_of("ConfigurationState")
 STATUS_PORTS: Final = ("metricshttps", "monitoring", "metrics")
 """The name of the port of /metrics and /status, here and in MetalLB's manifests."""
 USUAL_WAITS: Final = frozenset({"ContainerCreating", "PodInitializing"})

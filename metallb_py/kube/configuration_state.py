@@ -23,14 +23,14 @@ from metallb_py.kube.errors import AlreadyExists, NotFound
 from metallb_py.kube.informer import Reflector
 from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.own_pod import OwnPod
-from metallb_py.kube.resources import metallb
+from metallb_py.kube.resources import resource_of
 from metallb_py.kube.store import Store, full_fingerprint
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
 from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
-STATES: Final = metallb("configurationstates", "ConfigurationState")
+STATES: Final = resource_of("ConfigurationState")
 LIMITS: Final = QueueLimits(between_s=0.5, first_retry_s=1.0)
 
 

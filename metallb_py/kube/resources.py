@@ -116,18 +116,13 @@ NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "Netwo
 INGRESS_CLASSES = Resource("networking.k8s.io", "v1", "ingressclasses", "IngressClass", objects.RawObject, namespaced=False)
 
 
-def metallb(plural: str, kind: str) -> Resource[objects.RawObject]:
-    """Return a custom resource of the group metallb.io/v1beta1."""
-    return Resource("metallb.io", "v1beta1", plural, kind, objects.RawObject)
-
-
 def resource_of(kind: str) -> Resource[objects.RawObject]:
     """Return the storage version of one of our kinds."""
     known = KINDS[kind]
     return Resource(GROUP, known.storage.name, known.plural, known.name, objects.RawObject)
 
 
-IP_ADDRESS_POOLS = metallb("ipaddresspools", "IPAddressPool")
-L2_ADVERTISEMENTS = metallb("l2advertisements", "L2Advertisement")
-SERVICE_L2_STATUSES = metallb("servicel2statuses", "ServiceL2Status")
-SERVICE_BGP_STATUSES = metallb("servicebgpstatuses", "ServiceBGPStatus")
+IP_ADDRESS_POOLS = resource_of("IPAddressPool")
+L2_ADVERTISEMENTS = resource_of("L2Advertisement")
+SERVICE_L2_STATUSES = resource_of("ServiceL2Status")
+SERVICE_BGP_STATUSES = resource_of("ServiceBGPStatus")

@@ -11,9 +11,9 @@ from typing import Any, Final
 from lab.waiting import until
 from metallb_py.kube import objects
 from metallb_py.kube.client import EventKind, KubeClient
-from metallb_py.kube.resources import SERVICES, Resource, metallb
+from metallb_py.kube.resources import SERVICES, Resource, resource_of
 
-STATES: Final = metallb("configurationstates", "ConfigurationState")
+STATES: Final = resource_of("ConfigurationState")
 QUIET_S: Final = 3.0
 """No write for this long means that the work is done."""
 
