@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any
 
 
@@ -36,10 +35,6 @@ class Access:
     """Impersonation headers for every request."""
 
 
-def _empty() -> Mapping[str, Any]:
-    return MappingProxyType({})
-
-
 @dataclass(frozen=True, slots=True)
 class Overrides:
     """Command-line values that replace those of a kubeconfig, like kubectl's flags.
@@ -51,8 +46,8 @@ class Overrides:
     context: str = ""
     cluster_name: str = ""
     user_name: str = ""
-    cluster: Mapping[str, Any] = field(default_factory=_empty)
-    user: Mapping[str, Any] = field(default_factory=_empty, repr=False)
+    cluster: Mapping[str, Any] = field(default_factory=dict)
+    user: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
     def __bool__(self) -> bool:
         return bool(self.context or self.cluster_name or self.user_name or self.cluster or self.user)

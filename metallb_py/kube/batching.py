@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import socket
 from collections import deque
-from typing import Final, Protocol
+from typing import Final
 
 BUSY_CHUNKS: Final = 8
 BUSY_WINDOW_S: Final = 0.5
@@ -19,13 +19,6 @@ BUSY_WINDOW_S: Final = 0.5
 BATCH_DELAY_S: Final = 0.05
 LOW_WATER: Final = 1 << 15
 """This many buffered bytes wake the process anyway, so that no buffer fills up."""
-
-
-class SocketOptions(Protocol):
-    """The part of a socket that is needed here."""
-
-    def setsockopt(self, level: int, option: int, value: int, /) -> None:
-        """Set an option."""
 
 
 class ChunkRate:
@@ -40,7 +33,7 @@ class ChunkRate:
         return len(self._times) == BUSY_CHUNKS and now - self._times[0] <= BUSY_WINDOW_S
 
 
-async def wait_for_batch(connection: SocketOptions) -> None:
+async def wait_for_batch(connection: socket.socket) -> None:
     """Sleep briefly, suppressing wake-ups from the socket."""
     with contextlib.suppress(OSError):  # It was closed; the next read says so.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, LOW_WATER)

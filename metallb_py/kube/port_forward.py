@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import http.client
 import io
+import re
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from types import SimpleNamespace
+from typing import Any, Final, TypeVar
 
 import aiohttp
 
@@ -174,33 +176,16 @@ def _length(received: bytearray) -> int:
     head_end = received.find(b"\r\n\r\n")
     if head_end < 0:
         return MAX_RESPONSE_BYTES
-    declared = _content_length(bytes(received[:head_end]))
-    if not declared.isdigit():
+    declared = re.search(rb"(?im)^content-length:[ \t]*(\d+)\s*$", received[:head_end])
+    if declared is None:
         return MAX_RESPONSE_BYTES
     body_start = head_end + 4
-    return min(body_start + int(declared), MAX_RESPONSE_BYTES)
-
-
-def _content_length(head: bytes) -> bytes:
-    for line in head.lower().split(b"\r\n"):
-        name, _, value = line.partition(b":")
-        if name.strip() == b"content-length":
-            return value.strip()
-    return b""
-
-
-class _BytesSocket:
-    """The minimal socket that http.client.HTTPResponse needs."""
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-
-    def makefile(self, _: str) -> io.BytesIO:
-        return io.BytesIO(self._data)
+    return min(body_start + int(declared[1]), MAX_RESPONSE_BYTES)
 
 
 def _body(received: bytes) -> bytes:
-    response = http.client.HTTPResponse(_BytesSocket(received))  # type: ignore[arg-type]  # Only makefile() is used.
+    socket: Any = SimpleNamespace(makefile=lambda _mode: io.BytesIO(received))  # HTTPResponse needs no more of a socket.
+    response = http.client.HTTPResponse(socket)
     try:
         response.begin()
         body = response.read()

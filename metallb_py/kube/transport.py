@@ -18,7 +18,7 @@ import socket
 import ssl
 from asyncio import sslproto
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Self
@@ -31,7 +31,7 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from metallb_py.kube.auth import Access, Credentials, CredentialsError, load_client_certificate
-from metallb_py.kube.batching import ChunkRate, SocketOptions, wait_for_batch
+from metallb_py.kube.batching import ChunkRate, wait_for_batch
 from metallb_py.kube.errors import Abandoned, Unreachable, error_from_response
 from metallb_py.kube.racing import Racer
 from metallb_py.kube.retry import repeat_after_s
@@ -119,8 +119,8 @@ class Transport:
         """The timeouts of the streams that are waiting for data, oldest first."""
         self._in_progress: dict[asyncio.Timeout, None] = {}
         """A timeout for each call and stream, which only reconnect() lets expire."""
-        self._unreachable = False
-        self._waiting: list[asyncio.Future[None]] = []
+        self._reachable = asyncio.Event()
+        self._reachable.set()
         self.requests = 0
         """How many requests were sent, for metrics and for tests that bound it."""
 
@@ -235,18 +235,12 @@ class Transport:
 
     async def pause(self, limit_s: float) -> None:
         """Sleep; wake early when a server that was unreachable answers any request again."""
-        if not self._unreachable:
+        if self._reachable.is_set():
             await asyncio.sleep(limit_s)
             return
-        waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(waiting)
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(limit_s):
-                await waiting
-        except TimeoutError:
-            pass
-        finally:
-            self._waiting.remove(waiting)
+                await self._reachable.wait()
 
     @asynccontextmanager
     async def _until_reconnect(self, request: Request) -> AsyncGenerator[None, None]:
@@ -302,7 +296,7 @@ class Transport:
                     server_hostname=access.tls_server_name,
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            self._unreachable = True
+            self._reachable.clear()
             raise Unreachable(f"cannot connect to {self.server}: {_describe(error)}", phase="connect") from error
         except asyncio.CancelledError:
             self._needs_new_connections = True  # The caller's own timeout has expired.
@@ -311,11 +305,7 @@ class Transport:
             self._needs_new_connections |= isinstance(error, TimeoutError)
             message = f"{request.method} {request.path}: no response from {self.server}: {_describe(error)}"
             raise Unreachable(message, phase="exchange") from error
-        if self._unreachable:
-            self._unreachable = False
-            for waiting in self._waiting:
-                if not waiting.done():
-                    waiting.set_result(None)
+        self._reachable.set()
         _fail_reader_on_close(response)
         return _Reply(response, access, begun + limit_s)
 
@@ -426,12 +416,12 @@ def _close_at_once(response: aiohttp.ClientResponse) -> None:
     response.close()
 
 
-def _open_socket(response: aiohttp.ClientResponse) -> SocketOptions | None:
+def _open_socket(response: aiohttp.ClientResponse) -> socket.socket | None:
     """Return the socket of a response. A broken TLS transport loses it before aiohttp learns of the break."""
     transport = response.connection.transport if response.connection else None
     if transport is None or transport.is_closing():
         return None
-    connection: SocketOptions | None = transport.get_extra_info("socket")
+    connection: socket.socket | None = transport.get_extra_info("socket")
     return connection
 
 
