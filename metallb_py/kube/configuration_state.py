@@ -7,7 +7,7 @@ and is owned by the daemon's Pod. Only changes are written, at most twice a seco
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -63,9 +63,7 @@ class StateWriter:
         *,
         namespace: str,
         pod_name: str,
-        clock: Callable[[], datetime] = lambda: datetime.now(UTC),
     ) -> None:
-        self.writes = 0
         self.is_published = False
         """Whether the object has ever carried our labels and annotations."""
         self._client = client
@@ -74,7 +72,6 @@ class StateWriter:
         self._namespace = namespace
         self._pod = OwnPod(client, namespace, pod_name, log)
         self._worker: Worker[str] = Worker(client, self._sync, LIMITS, log=log, failure_event="configuration_state_not_written")
-        self._clock = clock
         self._wanted: str | None = None
         self._annotations: Mapping[str, str | None] = {}
         self._wake = asyncio.Event()
@@ -130,8 +127,7 @@ class StateWriter:
     async def _sync(self, _: str) -> None:
         """Create or update the object as needed."""
         wanted = self._wanted
-        if wanted is None:
-            return
+        assert wanted is not None, "run() requests no write before the first report"
         seen = self._store.get(ObjectKey(f"{self._namespace}/{self._component.name}"))
         if seen is None:
             seen = await self._create()
@@ -141,7 +137,7 @@ class StateWriter:
         status = seen.document.get("status") or {}
         if summary_in(status, self._component.condition) == wanted:
             return
-        patch = {"status": build_status(wanted, status, self._clock(), self._component.condition)}
+        patch = {"status": build_status(wanted, status, datetime.now(UTC), self._component.condition)}
         try:
             patched = await self._client.patch(
                 STATES,
@@ -155,7 +151,6 @@ class StateWriter:
         except NotFound:
             return  # Just deleted; the watch reports it, and the object is created again.
         self._store.put(patched, full_fingerprint)
-        self.writes += 1
 
     async def _adopt(self, seen: objects.RawObject) -> None:
         """Set our labels, annotations and owner on an existing object."""
@@ -184,7 +179,6 @@ class StateWriter:
             return  # Just deleted; the watch reports it, and the object is created again.
         self.is_published = True
         self._store.put(patched, full_fingerprint)
-        self.writes += 1
 
     async def _create(self) -> objects.RawObject | None:
         metadata: dict[str, Any] = {
@@ -202,7 +196,6 @@ class StateWriter:
         except AlreadyExists:
             return None
         self._store.put(created, full_fingerprint)
-        self.writes += 1
         return created
 
 

@@ -206,7 +206,6 @@ class EventRecorder:
         log: Logger | None = None,
         rng: random.Random | None = None,
         wall_clock: Callable[[], float] = time.time,
-        clock: Callable[[], float] = time.monotonic,
         limits: QueueLimits = LIMITS,
     ) -> None:
         self.correlator = Correlator()
@@ -218,7 +217,6 @@ class EventRecorder:
         self._log = log
         self._rng = rng or random.Random()  # noqa: S311 - jitter, not security
         self._wall_clock = wall_clock
-        self._clock = clock
         self._current: dict[Subject, PendingEvent] = {}
         """The Event in flight for each object. It stays here after a failed attempt, so that the retry sends the same one."""
         self._worker: Worker[Subject] = Worker(client, self._write, limits, log=log, failure_event="")
@@ -242,7 +240,9 @@ class EventRecorder:
             reason,
             sanitize(note, NOTE_LIMIT),
         )
-        self.correlator.add(occurrence, at=self._wall_clock(), now=self._clock(), resource_version=regarding.resource_version)
+        self.correlator.add(
+            occurrence, at=self._wall_clock(), now=time.monotonic(), resource_version=regarding.resource_version
+        )
         self._worker.request(occurrence.subject)
 
     async def _write(self, subject: Subject) -> None:

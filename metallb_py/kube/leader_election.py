@@ -19,6 +19,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import AlreadyExists, Conflict, Forbidden, KubeError, NotFound
 from metallb_py.kube.lease import Candidate, ClockReading, LeaseRecord, LeaseTiming, Probe, Put, Read, Rest, Wait
@@ -79,8 +81,6 @@ class LeaderElector:
         log: Logger,
         is_alone: Callable[[], bool] = lambda: False,
         clock: Callable[[], ClockReading] | None = None,
-        wall_clock: Callable[[], float] = time.time,
-        rng: random.Random | None = None,
     ) -> None:
         self.candidate = Candidate(identity, timing)
         self.tried = asyncio.Event()
@@ -92,8 +92,7 @@ class LeaderElector:
         self._name = name
         self._log = log
         self._clock = clock or Clocks()
-        self._wall_clock = wall_clock
-        self._rng = rng or random.Random()  # noqa: S311 - jitter, not security
+        self._rng = random.Random()  # noqa: S311 - jitter, not security
         self._leading = asyncio.Event()
         self._lost = asyncio.Event()
         self._lost.set()
@@ -222,14 +221,9 @@ class LeaderElector:
 
     async def _write(self, put: Put) -> tuple[LeaseRecord, str]:
         """Create or replace the Lease. Return what was written, and its resourceVersion."""
-        now = _micro_time(self._wall_clock())
-        record = LeaseRecord(
-            holder=put.record.holder,
-            duration_s=put.record.duration_s,
-            acquired=now if put.acquires else put.record.acquired,
-            renewed=now,
-            transitions=put.record.transitions,
-        )
+        now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")  # A MicroTime of meta/v1 always has six digits there.
+        acquired = now if put.acquires else put.record.acquired
+        record = replace(put.record, acquired=acquired, renewed=now)
         body = document(record, self._namespace, self._name, put.version)
         if put.version is None:
             written = await self._client.create(LEASES, body, namespace=self._namespace)
@@ -302,8 +296,3 @@ def document(record: LeaseRecord, namespace: str, name: str, version: str | None
             "leaseTransitions": record.transitions,
         },
     }
-
-
-def _micro_time(at: float) -> str:
-    """Return a MicroTime of meta/v1, which always has six digits after the second."""
-    return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")

@@ -146,13 +146,13 @@ class Worker(Generic[K]):
         self._wake.set()
 
 
-async def run_shielded(action: Coroutine[Any, Any, None], limit_s: float = FINISH_S) -> None:
-    """Run an action that must not be left half done: on cancellation, wait up to `limit_s` for it."""
+async def run_shielded(action: Coroutine[Any, Any, None]) -> None:
+    """Run an action that must not be left half done: on cancellation, wait up to FINISH_S for it."""
     task = asyncio.ensure_future(action)
     try:
         await asyncio.shield(task)
     except asyncio.CancelledError:
-        await asyncio.wait([task], timeout=limit_s)
+        await asyncio.wait([task], timeout=FINISH_S)
         task.cancel()
         raise
 
