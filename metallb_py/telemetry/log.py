@@ -57,7 +57,6 @@ def configure(
     sink = _Sink(stream or sys.stdout.buffer, component, threshold, plain)
     structlog.configure(
         processors=[
-            structlog.contextvars.merge_contextvars,
             structlog.processors.CallsiteParameterAdder(
                 [structlog.processors.CallsiteParameter.FILENAME, structlog.processors.CallsiteParameter.LINENO]
             ),
@@ -75,14 +74,10 @@ def configure(
 
 
 class BoundLogger(Logger, Protocol):
-    """A Logger that can also log exceptions and bind fields; get_logger returns one."""
+    """A Logger that can also log exceptions; get_logger returns one."""
 
     def exception(self, event: str, /, **fields: Any) -> Any:
         """Log an unexpected failure with its traceback; call it while handling the exception."""
-
-    def bind(self, **fields: Any) -> BoundLogger:
-        """Return a logger that adds these fields to every line."""
-        ...
 
 
 def get_logger(name: str) -> BoundLogger:
@@ -116,7 +111,7 @@ class _Sink:
             "mono": round(time.monotonic(), 6),
             "level": _NAMES.get(level, level),
             "caller": caller,
-            "component": fields.get("component", self._component),
+            "component": self._component,
             "msg": self._plain(_BEARER.sub(REDACTED, message)),
         }
         body = {key: redact(key, value, self._plain) for key, value in fields.items() if key not in head}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -14,18 +14,10 @@ class StaleViews(Collector):
     def __init__(self, stale_seconds: Callable[[], Mapping[str, int]]) -> None:
         self._silent_for = stale_seconds
 
-    def describe(self) -> Iterable[Metric]:
-        """Return the name, for the registry's check of duplicates."""
-        return [_family()]
-
     def collect(self) -> Iterator[Metric]:
         """Return the current values."""
-        family = _family()
+        help_text = "1 if the cache of this kind is stale: nothing was received for longer than the watch timeout."
+        family = GaugeMetricFamily("metallb_k8s_client_view_stale_bool", help_text, labels=["kind"])
         for kind, silent_s in self._silent_for().items():
             family.add_metric([kind], float(silent_s > 0))
         yield family
-
-
-def _family() -> GaugeMetricFamily:
-    help_text = "1 if the cache of this kind is stale: nothing was received for longer than the watch timeout."
-    return GaugeMetricFamily("metallb_k8s_client_view_stale_bool", help_text, labels=["kind"])

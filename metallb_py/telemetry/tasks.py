@@ -55,10 +55,9 @@ def supervise(
     *,
     restarts: Counter | None = None,
     backoff: RestartBackoff = DEFAULT_BACKOFF,
-    rng: random.Random | None = None,
 ) -> asyncio.Task[None]:
     """Run `target` as a named task in a task group, and restart it whenever it raises."""
-    return group.create_task(_restart_loop(name, target, restarts, backoff, rng or random.Random()), name=name)  # noqa: S311 - no secret
+    return group.create_task(_restart_loop(name, target, restarts, backoff, random.Random()), name=name)  # noqa: S311 - no secret
 
 
 async def _restart_loop(

@@ -100,13 +100,6 @@ def test_python_warnings_are_logged() -> None:
     assert "old thing" in lines(stream)[0]["msg"]
 
 
-def test_logger_can_override_the_component() -> None:
-    stream = io.BytesIO()
-    configure("info", component="speaker", stream=stream)
-    get_logger("gossip").bind(component="Memberlist").info("joined")
-    assert lines(stream)[0]["component"] == "Memberlist"
-
-
 @pytest.mark.parametrize("key", ["password", "token", "Authorization", "secret", "secret_key", "client-key-data", "passwd"])
 def test_secret_fields_are_redacted(key: str) -> None:
     assert redact(key, "s3cret") == REDACTED
