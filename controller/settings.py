@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from controller.gateways.ownership import SERVICE_NAMESPACES, SERVICE_NAMESPACES_FLAG
-from metallb_py.bootstrap.flags import Flag, FlagError, Parsed, exit_with_error, parse_or_exit
+from metallb_py.bootstrap.flags import Flag, FlagError, Parsed, exit_on_error, parse
 from metallb_py.kube.lease import LeaseTiming
 from metallb_py.telemetry.tls import TlsError, TlsOptions, parse_tls_options
 
@@ -157,17 +157,15 @@ def settings(arguments: Sequence[str], environment: Mapping[str, str]) -> Settin
     Raises:
         SystemExit: after --help (0), or for a wrong flag or variable (1), with one line on stderr.
     """
-    parsed = parse_or_exit(PROGRAM, FLAGS, arguments, environment)
-    try:
-        tls = parse_tls_options(
-            parsed.text("tls-min-version"), parsed.text("tls-cipher-suites"), parsed.text("tls-curve-preferences")
-        )
-    except TlsError as error:
-        exit_with_error(PROGRAM, FlagError(str(error)))
-    try:
+    with exit_on_error(PROGRAM, FLAGS):
+        parsed = parse(FLAGS, arguments, environment)
+        try:
+            tls = parse_tls_options(
+                parsed.text("tls-min-version"), parsed.text("tls-cipher-suites"), parsed.text("tls-curve-preferences")
+            )
+        except TlsError as error:
+            raise FlagError(str(error)) from error
         lease = _lease_timing(parsed)
-    except FlagError as error:
-        exit_with_error(PROGRAM, error)
     socket = parsed.text("status-socket")
     certificates = parsed.text("metrics-cert-dir")
     return Settings(

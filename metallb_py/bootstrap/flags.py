@@ -103,8 +103,8 @@ def parse(table: Sequence[Flag], arguments: Sequence[str], environment: Mapping[
 
     Raises:
         FlagError: a misspelt flag, a missing or bad value, a positional argument.
-        HelpAsked: -h, -help or --help came first.
-        VersionAsked: -version or --version came first.
+        HelpRequested: -h, -help or --help came first.
+        VersionRequested: -version or --version came first.
     """
     by_name = {flag.name: flag for flag in table if flag.name}
     values: dict[str, Value] = {flag.key: flag.default for flag in table}
@@ -267,12 +267,6 @@ def _help_line(flag: Flag) -> str:
     if not notes:
         return flag.help
     return f"{flag.help} ({'; '.join(notes)})"
-
-
-def parse_or_exit(program: str, table: Sequence[Flag], arguments: Sequence[str], environment: Mapping[str, str]) -> Parsed:
-    """Call parse for main()."""
-    with exit_on_error(program, table):
-        return parse(table, arguments, environment)
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metallb_py.bootstrap.flags import UNKNOWN, Flag, FlagError, HelpRequested, is_on, parse, parse_or_exit, usage
+from metallb_py.bootstrap.flags import UNKNOWN, Flag, FlagError, HelpRequested, exit_on_error, is_on, parse, usage
 
 TABLE = (
     Flag(name="port", default=9120, help="Metrics port.", low=0, high=65535),
@@ -102,18 +102,19 @@ def test_help_names_every_setting_with_its_default_and_variable() -> None:
 
 
 def test_main_exits_1_with_one_line_when_a_flag_is_bad(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        parse_or_exit("speaker", TABLE, ["--prot=1"], {})
+    with pytest.raises(SystemExit) as caught, exit_on_error("speaker", TABLE):
+        parse(TABLE, ["--prot=1"], {})
     assert caught.value.code == 1
     assert capsys.readouterr().err == "speaker: unknown flag --prot: did you mean --port? See --help.\n"
 
 
 def test_help_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        parse_or_exit("speaker", TABLE, ["--help"], {})
+    with pytest.raises(SystemExit) as caught, exit_on_error("speaker", TABLE):
+        parse(TABLE, ["--help"], {})
     assert caught.value.code == 0
     assert capsys.readouterr().out.startswith("Usage: speaker [flags]\n")
-    assert parse_or_exit("speaker", TABLE, ["--port=1"], {}).integer("port") == 1
+    with exit_on_error("speaker", TABLE):
+        assert parse(TABLE, ["--port=1"], {}).integer("port") == 1
 
 
 @pytest.mark.parametrize("line", ["", "--x", "-x", "--x=1", "--x=True", "--x=0", "--x --x=false", "--x=f --x", "--mode x"])
