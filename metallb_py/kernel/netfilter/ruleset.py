@@ -127,18 +127,11 @@ def parse(listing: str) -> Outline:
     return Outline(tuple(objects), handle)
 
 
-def edit(kind: Kind, name: str, declaration: str, elements: Collection[object], verbs: Iterable[str]) -> str:
-    """Return a transaction that adds or deletes elements.
+def edit(kind: Kind, declarations: Mapping[str, str], elements: Collection[object], steps: Iterable[tuple[str, str]]) -> str:
+    """Return a transaction that adds or deletes elements. Each step is a verb and the name of a set.
 
-    It declares the set, because its last command keeps nft from reading that.
+    It declares the sets, because its last command keeps nft from reading them.
     """
-    return edit_sets(kind, {name: declaration}, elements, [(verb, name) for verb in verbs])
-
-
-def edit_sets(
-    kind: Kind, declarations: Mapping[str, str], elements: Collection[object], steps: Iterable[tuple[str, str]]
-) -> str:
-    """Return a transaction like edit() for several sets. Each step is a verb and the name of a set."""
     lines = [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in declarations.items()]
     lines += [f"{verb} element {kind} {name} {literal(elements)}" for verb, name in steps]
     return "\n".join((*lines, f"list set {kind} lease", ""))

@@ -115,22 +115,18 @@ class Table:
     async def add(self, name: str, elements: Collection[object]) -> None:
         """Add elements to a set, unless it has no room for them."""
         try:
-            await self._edit(name, elements, "add")
+            await self._edit(elements, ("add", name))
         except ProgramError as error:
             if os.strerror(errno.ENFILE) not in str(error):
                 raise
 
     async def discard(self, name: str, elements: Collection[object]) -> None:
         """Remove elements from a set."""
-        await self._edit(name, elements, "add", "delete")  # Deleting one that has just expired would fail.
+        await self._edit(elements, ("add", name), ("delete", name))  # Deleting one that has just expired would fail.
 
     async def move(self, source: str, target: str, elements: Collection[object]) -> None:
         """Move elements to another set in one transaction, so that no packet finds them in neither."""
-        async with self._writing:
-            if elements and source in self._sets and target in self._sets:
-                declarations = {name: self._sets[name] for name in (source, target)}
-                steps = [("add", source), ("delete", source), ("add", target)]
-                await self._run("--file=-", script=ruleset.edit_sets(self._kind, declarations, elements, steps))
+        await self._edit(elements, ("add", source), ("delete", source), ("add", target))
 
     def close(self) -> None:
         """Stop renewing the lease."""
@@ -155,10 +151,12 @@ class Table:
             return await attempt()
         return await attempt()
 
-    async def _edit(self, name: str, elements: Collection[object], *verbs: str) -> None:
+    async def _edit(self, elements: Collection[object], *steps: tuple[str, str]) -> None:
+        names = [name for _, name in steps]
         async with self._writing:
-            if elements and name in self._sets:
-                script = ruleset.edit(self._kind, name, self._sets[name], elements, verbs)
+            if elements and all(name in self._sets for name in names):
+                declarations = {name: self._sets[name] for name in names}
+                script = ruleset.edit(self._kind, declarations, elements, steps)
                 await self._run("--file=-", script=script)
 
     def _bind(self) -> socket.socket:
