@@ -11,13 +11,10 @@ import msgspec
 
 from config.model import IPAddress
 from metallb_py.kernel.netlink import addresses, client
-from metallb_py.kernel.netlink.addresses import IFA_CACHEINFO, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, AddressChange, read_change
-from metallb_py.kernel.netlink.client import FAMILIES, NLM_F_CREATE, NLM_F_REPLACE, attribute
+from metallb_py.kernel.netlink.addresses import RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR, AddressChange, read_change
+from metallb_py.kernel.netlink.client import FAMILIES
 
-# linux/if_addr.h, linux/if_link.h, linux/if.h and linux/if_arp.h.
-_IFA_FLAGS: Final = 8
-_IFA_F_NODAD: Final = 0x2
-_IFA_F_NOPREFIXROUTE: Final = 0x200
+# linux/if.h and linux/if_arp.h.
 _IFF_RUNNING: Final = 0x40
 _IFF_NOARP: Final = 0x80
 _ARPHRD_ETHER: Final = 1
@@ -106,28 +103,15 @@ class Interface:
 
     def bind(self, lifetime_s: int) -> None:
         """Add the IP as a deprecated address, or renew its lifetime."""
-        flags = _IFA_F_NOPREFIXROUTE
-        if self._ip.version == 6:
-            flags |= _IFA_F_NODAD
-        message = (
-            self._message()
-            + attribute(IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
-            + attribute(_IFA_FLAGS, struct.pack("=I", flags))
-            + attribute(addresses.IFA_RT_PRIORITY, addresses.API_IP_METRIC)
-        )
-        client.request(RTM_NEWADDR, message, NLM_F_CREATE | NLM_F_REPLACE)
+        addresses.add_deprecated(self.index, self._ip, lifetime_s, api_ip=True)
 
     def unbind(self) -> None:
         """Remove the IP, unless it is gone already."""
         try:
-            client.request(RTM_DELADDR, self._message())
+            client.request(RTM_DELADDR, addresses.host_address(self.index, self._ip))
         except OSError as error:
             if error.errno != errno.EADDRNOTAVAIL:
                 raise
-
-    def _message(self) -> bytes:
-        header = struct.pack("=BBxxI", FAMILIES[self._ip.version], self._ip.max_prefixlen, self.index)
-        return header + attribute(addresses.IFA_LOCAL, self._ip.packed)
 
     def _addresses(self, index: int = 0) -> list[AddressChange]:
         """Return the addresses of the IP's family on one interface, or on all."""

@@ -12,7 +12,7 @@ import errno
 import socket
 import struct
 from collections.abc import Callable, Mapping
-from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address
+from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from typing import Final
 
 import msgspec
@@ -85,15 +85,23 @@ def read_change(kind: int, payload: bytes) -> AddressChange | None:
     return AddressChange(index, (packed, prefix_length), usable and not api_ip, deprecated, temporary, api_ip)
 
 
-def add_deprecated(index: int, address: IPv6Address, lifetime_s: int) -> None:
-    """Give an interface an IPv6 address for a time. It has no route, and the kernel prefers every other one as a source."""
-    message = (
-        _IFADDRMSG.pack(socket.AF_INET6, address.max_prefixlen, 0, index)
-        + client.attribute(IFA_LOCAL, address.packed)
-        + client.attribute(IFA_FLAGS, struct.pack("=I", IFA_F_NODAD | IFA_F_NOPREFIXROUTE))
-        + client.attribute(IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
-    )
+def add_deprecated(index: int, address: IPAddress, lifetime_s: int, *, api_ip: bool = False) -> None:
+    """Give an interface an address for a time. It has no route, and the kernel prefers every other one as a source."""
+    flags = IFA_F_NOPREFIXROUTE
+    if address.version == 6:
+        flags |= IFA_F_NODAD
+    message = host_address(index, address)
+    message += client.attribute(IFA_FLAGS, struct.pack("=I", flags))
+    message += client.attribute(IFA_CACHEINFO, struct.pack("=II8x", 0, lifetime_s))
+    if api_ip:
+        message += client.attribute(IFA_RT_PRIORITY, API_IP_METRIC)
     client.request(RTM_NEWADDR, message, client.NLM_F_CREATE | client.NLM_F_REPLACE)
+
+
+def host_address(index: int, address: IPAddress) -> bytes:
+    """Return the part of a request that names a /32 or /128 on an interface."""
+    header = _IFADDRMSG.pack(client.FAMILIES[address.version], address.max_prefixlen, 0, index)
+    return header + client.attribute(IFA_LOCAL, address.packed)
 
 
 class AddressWatch:

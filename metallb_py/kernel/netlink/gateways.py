@@ -32,6 +32,8 @@ RTMSG_SIZE: Final = 12
 RT_TABLE_MAIN: Final = 254
 RTN_UNICAST: Final = 1
 _RTNEXTHOP: Final = struct.Struct("=HxxI")
+NO_ROUTE: Final = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
+"""The errors of a lookup that finds no route, or one of the types unreachable, prohibit and blackhole."""
 
 Gateways = frozenset[tuple[int, IPAddress]]
 """Pairs of an interface index and a gateway behind it."""

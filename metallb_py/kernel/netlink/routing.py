@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import re
 import socket
 import struct
@@ -29,6 +28,7 @@ from metallb_py.kernel.netlink.client import (
     pack,
     request,
 )
+from metallb_py.kernel.netlink.gateways import NO_ROUTE, RTN_UNICAST
 from metallb_py.kernel.netlink.model import Action, Route, Rule
 
 TIMEOUT_S: Final = 30.0
@@ -46,7 +46,6 @@ NTF_USE: Final = 0x1
 NUD_PROBE: Final = 0x10
 RTMGRP_LINK: Final = 1
 RTM_SETLINK: Final = 19
-RTN_UNICAST: Final = 1
 RT_SCOPE_LINK: Final = 253
 RTNH_F_ONLINK: Final = 4
 IFLA_AF_SPEC: Final = 26
@@ -57,8 +56,6 @@ PVID_AND_UNTAGGED: Final = 0x2 | 0x4
 RTPROT_KERNEL: Final = 2
 """The protocol of our rules and routes, because systemd-networkd deletes all others that it has not made."""
 _VERSIONS: Final = {family: version for version, family in FAMILIES.items()}
-_NO_ROUTE: Final = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
-"""The errors of a lookup that finds no route, or one of the types unreachable, prohibit and blackhole."""
 
 
 class ReturnRoute(Enum):
@@ -171,7 +168,7 @@ async def look_up(client: IPAddress, mark: int = 0) -> tuple[int, IPAddress | No
     try:
         (route,) = await _call("route", "get", dst=str(client), mark=mark)
     except OSError as error:
-        if error.errno in _NO_ROUTE:
+        if error.errno in NO_ROUTE:
             return None
         raise
     return _next_hop(route)

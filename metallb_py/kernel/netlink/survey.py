@@ -7,7 +7,6 @@ kernel is asked for its route to an address in each.
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 import struct
 import sys
@@ -19,7 +18,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from metallb_py.kernel import sysctl
 from metallb_py.kernel.netlink import client
-from metallb_py.kernel.netlink.gateways import RTA_DST, RTA_OIF, RTM_GETROUTE, RTMSG_SIZE, RTN_UNICAST
+from metallb_py.kernel.netlink.gateways import NO_ROUTE, RTA_DST, RTA_OIF, RTM_GETROUTE, RTMSG_SIZE, RTN_UNICAST
 from metallb_py.kernel.netlink.model import Survey, SurveyedLink
 
 T = TypeVar("T")
@@ -43,8 +42,6 @@ _NF_CALL: Final = {4: (36, "bridge-nf-call-iptables"), 6: (37, "bridge-nf-call-i
 _RT_TABLE_LOCAL: Final = 255
 _RTMSG: Final = struct.Struct("=BBxxBxxB4x")
 _ADDRESS_BYTES: Final[Mapping[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
-_NO_ROUTE: Final = frozenset({errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL})
-"""The answers for no route, and for an unreachable, a prohibit and a blackhole route."""
 _IPV6_LINK_LOCAL: Final = b"\xfe\x80"
 
 
@@ -136,7 +133,7 @@ def _look_up(netlink: socket.socket, family: int, address: bytes) -> int | None:
     try:
         ((_, _, route),) = client.exchange(netlink, RTM_GETROUTE, request, client.NLM_F_ACK)
     except OSError as error:
-        if error.errno in _NO_ROUTE:
+        if error.errno in NO_ROUTE:
             return 0
         raise
     _, _, _, kind = _RTMSG.unpack_from(route)
