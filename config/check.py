@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from config.problem import Finding
 from config.suggestions import did_you_mean
-from config.text import quoted, sanitize
+from config.text import INT64_MAX, quoted, sanitize
 
 JSON_NAMES: Final[Mapping[type, str]] = {
     bool: "boolean",
@@ -26,8 +26,7 @@ JSON_NAMES: Final[Mapping[type, str]] = {
 SCALARS: Final = frozenset({"boolean", "integer", "number"})
 SHOWN_MAX: Final = 80
 INT64_MIN: Final = -(2**63)
-INT64_MAX: Final = 2**63 - 1
-"""The range of an integer in the Kubernetes API, where the schema sets no narrower one."""
+"""Up to INT64_MAX, the range of an integer in the Kubernetes API, where the schema sets no narrower one."""
 
 
 def show(value: object) -> str:

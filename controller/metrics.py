@@ -15,10 +15,8 @@ import msgspec
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from config.text import INT64_MAX
 from controller.decide.ipam.ledger import Ledger
-
-INT64_MAX = 2**63 - 1
-"""The value for pools that are larger than an int64, as in MetalLB."""
 
 
 class Counters(msgspec.Struct):
@@ -151,6 +149,7 @@ class Metrics(Collector):
             )
 
     def _pools(self) -> Iterator[Metric]:
+        """Pools that are larger than an int64 show its maximum, as in MetalLB."""
         ledger = self._ledger()
         families = {
             name: GaugeMetricFamily(f"metallb_allocator_{name}", text, labels=("pool",))

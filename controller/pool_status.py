@@ -7,11 +7,14 @@ statuses.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
+
+import msgspec
 
 from config.model import PoolName
+from config.text import INT64_MAX
 from controller import observe
 from controller.decide.ipam.ledger import Ledger
 from controller.decide.writes import is_later
@@ -27,12 +30,10 @@ from metallb_py.status.daemon import WriteQueue
 from metallb_py.telemetry.log_protocol import Logger
 
 PACE: Final = QueueLimits(concurrent=8, delay_s=DELAY_S, between_s=0.5, first_retry_s=1.0)
-INT64_MAX: Final = 2**63 - 1
-"""The API's counters are int64; larger pools show this value, as in MetalLB."""
 
 
 def counters(ledger: Ledger, pool: PoolName) -> PoolCounters:
-    """Return the desired status of a pool."""
+    """Return the desired status of a pool. The API's counters are int64; larger pools show the maximum, as in MetalLB."""
     ipv4 = ledger.usage(pool, 4)
     ipv6 = ledger.usage(pool, 6)
     return PoolCounters(
@@ -109,15 +110,5 @@ class PoolStatuses:
 
     async def _send(self, name: str, value: PoolCounters) -> str:
         """Write; return the pool's new version."""
-        status = {"status": document(value)}
+        status = {"status": msgspec.to_builtins(value)}
         return await self._updater.write(name, self._namespace, status, lambda stored: {**stored, **status})
-
-
-def document(value: PoolCounters) -> Mapping[str, Any]:
-    """Return the `status` field of an IPAddressPool."""
-    return {
-        "assignedIPv4": value.assigned_ipv4,
-        "assignedIPv6": value.assigned_ipv6,
-        "availableIPv4": value.available_ipv4,
-        "availableIPv6": value.available_ipv6,
-    }

@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 
 from config.model import PoolName, ServiceKey
+from config.text import INT64_MAX
 from controller import observe
 from controller.decide.ipam.ledger import Ledger
 from controller.observe import PoolCounters
-from controller.pool_status import INT64_MAX, counters
+from controller.pool_status import counters
 from lab.waiting import until
 from metallb_py.kube.client import PatchKind
 from metallb_py.kube.objects import RawObject
