@@ -25,7 +25,7 @@ from config.kinds.service_l2_status import LABEL_NODE, LABEL_SERVICE_NAME, LABEL
 from config.lb_class import serves
 from config.model import NodeName, ServiceKey
 from controller import observe
-from controller.apply import Recorder, reference
+from controller.apply import reference
 from controller.configuration import Configuration
 from controller.decide.announced import GRACE_S, Facts, condition_for, note
 from controller.decide.evidence import Claim, Speakers, evaluate
@@ -38,6 +38,7 @@ from controller.speaker_state import pod_view, speakers_of
 from metallb_py.kube import objects
 from metallb_py.kube.client import KubeClient, PatchKind
 from metallb_py.kube.errors import Forbidden, NotFound
+from metallb_py.kube.events import EventRecorder
 from metallb_py.kube.interning import interned
 from metallb_py.kube.objects import SERVICE_NAME_LABEL, ObjectKey, timestamp
 from metallb_py.kube.resources import ENDPOINT_SLICES, NODES, PODS, SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, SERVICES
@@ -141,7 +142,7 @@ class AnnouncedConditions:
         client: KubeClient,
         stores: Stores,
         configuration: Configuration,
-        recorder: Recorder,
+        recorder: EventRecorder,
         log: Logger,
         *,
         lb_class: str,

@@ -16,12 +16,12 @@ from config.compile import Compiled, compile_config
 from config.model import Config, ObjectRef
 from config.problem import Problem, Severity
 from controller import quotas, status_view
-from controller.apply import Recorder
 from controller.decide.ipam import unusable
 from controller.metrics import Counters
 from controller.observe import Stores
 from metallb_py.kube import configuration_state
 from metallb_py.kube.error_isolation import Failures
+from metallb_py.kube.events import EventRecorder
 from metallb_py.kube.objects import ObjectKey, ObjectReference
 from metallb_py.telemetry.log_protocol import Logger
 
@@ -34,7 +34,7 @@ INVALID_CONFIGURATION_LOG: Final = "failed to parse the configuration"
 class Configuration:
     """The compiled configuration, and the problems reported so far."""
 
-    def __init__(self, stores: Stores, recorder: Recorder, log: Logger, *, namespace: str) -> None:
+    def __init__(self, stores: Stores, recorder: EventRecorder, log: Logger, *, namespace: str) -> None:
         self.counters = Counters()
         self.failures = Failures(log)
         self.namespace = namespace

@@ -10,13 +10,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from config.model import ServiceKey
-from controller.apply import Recorder, reference
+from controller.apply import reference
 from controller.decide import warning_events
 from controller.decide.decision import Decision, Outcome
 from controller.decide.reason import ServiceEvent
 from controller.decide.world import Service
 from controller.decide.writes import Write
 from metallb_py.kube.errors import KubeError
+from metallb_py.kube.events import EventRecorder
 from metallb_py.telemetry.log_protocol import Logger
 
 LASTING_BACKOFF_S: Final = 6.0
@@ -26,7 +27,7 @@ LASTING_BACKOFF_S: Final = 6.0
 class DecisionReporter:
     """Tracks each Service's last problem Event, and failed writes that may have been applied anyway."""
 
-    def __init__(self, recorder: Recorder, log: Logger) -> None:
+    def __init__(self, recorder: EventRecorder, log: Logger) -> None:
         self._recorder = recorder
         self._log = log
         self._problem_events: dict[ServiceKey, ServiceEvent] = {}

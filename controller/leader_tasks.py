@@ -10,20 +10,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Protocol
+from typing import Any
 
 from prometheus_client import Counter
 
+from controller.node_networks import OptionalWatch
 from controller.reconcile import Reconciler
+from metallb_py.kube.informer import Reflector
 from metallb_py.kube.leader_election import LeaderElector
 from metallb_py.telemetry.tasks import supervise
 
-
-class Cache(Protocol):
-    """An informer that can be brought up to date by a consistent LIST."""
-
-    async def listed_since(self, moment: float) -> None:
-        """Return once the cache shows everything written before this moment (event loop time)."""
+Cache = Reflector[Any] | OptionalWatch[Any]
+"""An informer that can be brought up to date by a consistent LIST."""
 
 
 class LeaderTasks:

@@ -8,7 +8,7 @@ by that controller. So a refusal is also reported by an Event on the Gateway.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ from controller.gateways.observe import CONDITION, GATEWAYS
 from controller.gateways.requested_ips import GatewayRequests
 from metallb_py.kube.client import KubeClient, PatchKind
 from metallb_py.kube.errors import NotFound
-from metallb_py.kube.events import EventType
+from metallb_py.kube.events import EventRecorder
 from metallb_py.kube.objects import ObjectKey, ObjectReference, timestamp
 from metallb_py.kube.worker import Worker
 from metallb_py.kube.workqueue import QueueLimits
@@ -32,16 +32,15 @@ RESTORE_S: Final = 600.0
 """How long to wait before restoring a condition that another controller removed."""
 EVENT_AFTER_S: Final = 3.0
 """How long a refusal must last to get an Event: the Gateway's controller needs a moment to create the Service."""
-Emit = Callable[[ObjectReference, EventType, str, str], None]
 
 
 class GatewayConditions:
     """Keeps Gateway conditions up to date. Run run() in a task; call enqueue() after every reconcile pass."""
 
-    def __init__(self, client: KubeClient, requests: GatewayRequests, emit: Emit, log: Logger) -> None:
+    def __init__(self, client: KubeClient, requests: GatewayRequests, recorder: EventRecorder, log: Logger) -> None:
         self._client = client
         self._requests = requests
-        self._emit = emit
+        self._recorder = recorder
         self._written: dict[str, tuple[str, GatewayCondition | None, float]] = {}
         """The Gateway's UID, the condition and the time of our last write."""
         self._removed: set[str] = set()
@@ -93,7 +92,7 @@ class GatewayConditions:
             about = ObjectReference(
                 api_version=GATEWAYS.api_version, kind=GATEWAYS.kind, namespace=namespace, name=name, uid=gateway.uid
             )
-            self._emit(about, "Warning", "AddressesNotAssigned", refusal.message)
+            self._recorder.emit(about, "Warning", "AddressesNotAssigned", refusal.message)
 
     def _restore(self, key: str) -> None:
         self._removed.discard(key)
