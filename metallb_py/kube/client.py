@@ -247,29 +247,13 @@ class KubeClient(Transport):
         except msgspec.DecodeError as error:
             raise Malformed(f"the token of {namespace}/{service_account} cannot be read: {error}") from error
 
-    async def watch(
-        self,
-        resource: Resource[T],
-        *,
-        resource_version: str,
-        namespace: str | None = None,
-        label_selector: str = "",
-        field_selector: str = "",
-        timeout_s: float = 300.0,
-    ) -> AsyncGenerator[WatchEvent[T], None]:
-        """Yield events after a resource version, bookmarks included, until the server ends the watch (after about `timeout_s`).
+    async def watch(self, resource: Resource[T], **options: Any) -> AsyncGenerator[WatchEvent[T], None]:
+        """Yield the events of open_watch(), bookmarks included, until the server ends the watch (after about `timeout_s`).
 
         Raises:
             KubeError: the watch could not start, the server reported an error in it (Gone: list again), or it broke.
         """
-        async with self.open_watch(
-            resource,
-            resource_version=resource_version,
-            namespace=namespace,
-            label_selector=label_selector,
-            field_selector=field_selector,
-            timeout_s=timeout_s,
-        ) as events:
+        async with self.open_watch(resource, **options) as events:
             async for event in events:
                 yield event
 
@@ -285,7 +269,7 @@ class KubeClient(Transport):
         timeout_s: float = 300.0,
         batched: bool = False,
     ) -> AsyncGenerator[AsyncGenerator[WatchEvent[T], None], None]:
-        """Open a watch. The server has accepted it when the `with` block is entered.
+        """Open a watch of what follows a resource version. The server has accepted it when the `with` block is entered.
 
         With `batched`, events may be delayed slightly under load, which saves CPU.
         """

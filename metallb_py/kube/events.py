@@ -97,6 +97,7 @@ class Correlator:
 
     def __init__(self, *, queue_limit: int = QUEUE_LIMIT, cache_size: int = CACHE_SIZE) -> None:
         self.dropped = 0
+        """How many occurrences were never written: queue full, tries used up, refused by the API server."""
         self._queue_limit = queue_limit
         self._cache_size = cache_size
         self._queue: OrderedDict[Subject, OrderedDict[Occurrence, PendingEvent]] = OrderedDict()
@@ -222,11 +223,6 @@ class EventRecorder:
         self._worker: Worker[Subject] = Worker(client, self._write, limits, log=log, failure_event="")
         self.run = self._worker.run
         self._logged_causes: set[str] = set()
-
-    @property
-    def dropped(self) -> int:
-        """How many occurrences were never written: queue full, tries used up, refused by the API server."""
-        return self.correlator.dropped
 
     def emit(self, regarding: ObjectReference, type_: EventType, reason: str, note: str) -> None:
         """Queue an Event about an object, without blocking."""

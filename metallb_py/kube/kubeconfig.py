@@ -10,7 +10,7 @@ import base64
 import binascii
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
@@ -150,7 +150,7 @@ class _Merged:
         """Return the current context, or that of the command line, which may also name a server and need no context."""
         name = self.context_name
         if name:
-            return self._entry("context", name, _contexts_named)
+            return self._entry("context", name)
         if not self._overrides.cluster.get("server") and not self._overrides.cluster_name:
             raise CredentialsError(f"{self.source} has no current-context; run `kubectl config use-context NAME`")
         return _Entry(_Context(), Path(), self.source)
@@ -161,7 +161,7 @@ class _Merged:
         changes = self._overrides.cluster
         if not name and changes.get("server"):
             return _Entry(_override(_Cluster(), changes), Path(), self.source)
-        entry = self._entry("cluster", name, _clusters_named)
+        entry = self._entry("cluster", name)
         if changes.get("certificate-authority"):
             changes = {"certificate-authority-data": "", **changes}  # Embedded data would take precedence over the file.
         return msgspec.structs.replace(entry, value=_override(entry.value, changes))
@@ -172,34 +172,24 @@ class _Merged:
         changes = self._overrides.user
         if not name:
             return _Entry(_override(_User(), changes), Path(), self.source)
-        entry = self._entry("user", name, _users_named)
+        entry = self._entry("user", name)
         user = entry.value
         has_new_credentials = any(changes.get(field) for field in ("token", "client-certificate", "username"))
         if has_new_credentials:
             user = _User(as_=user.as_, as_uid=user.as_uid, as_groups=user.as_groups, as_user_extra=user.as_user_extra)
         return msgspec.structs.replace(entry, value=_override(user, changes))
 
-    def _entry(self, kind: str, name: str, definitions_in: Callable[[_Document, str], list[T]]) -> _Entry[T]:
+    def _entry(self, kind: str, name: str) -> _Entry[Any]:
+        """Look up a name. All kinds are listed alike: each item of `users` has a `name` and a `user`."""
         for file, document in self.documents.items():
-            definitions = definitions_in(document, name)
+            listed = getattr(document, f"{kind}s")
+            definitions = [getattr(named, kind) for named in listed if named.name == name]
             where = f'kubeconfig {file}: {kind} "{name}"'
             if len(definitions) > 1:
                 raise CredentialsError(f"{where} is defined {len(definitions)} times; rename or remove all but one")
             if definitions:
                 return _Entry(definitions[0], file, where)
         raise CredentialsError(f'{self.source}: {kind} "{name}" not found; add it, or choose another context')
-
-
-def _contexts_named(document: _Document, name: str) -> list[_Context]:
-    return [named.context for named in document.contexts if named.name == name]
-
-
-def _clusters_named(document: _Document, name: str) -> list[_Cluster]:
-    return [named.cluster for named in document.clusters if named.name == name]
-
-
-def _users_named(document: _Document, name: str) -> list[_User]:
-    return [named.user for named in document.users if named.name == name]
 
 
 S = TypeVar("S", _Cluster, _User)

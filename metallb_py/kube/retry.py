@@ -133,9 +133,9 @@ def next_step(
         # Resume almost at once, except that some servers close after every event; the count of failures stays.
         return NextStep(Step.WATCH, backoff.base_s * (1 + jitter), replace(record, refused=0, unreachable=0))
     if ended.outcome is Outcome.NO_CONNECTION:
-        wait_s = _wait_s(record.unreachable, backoff.unreachable_cap_s, jitter, backoff)
+        wait_s = backoff_s(backoff.base_s, backoff.unreachable_cap_s, record.unreachable, jitter)
         return NextStep(step, wait_s, replace(record, unreachable=record.unreachable + 1))
-    wait_s = _wait_s(record.failures, backoff.cap_s, jitter, backoff)
+    wait_s = backoff_s(backoff.base_s, backoff.cap_s, record.failures, jitter)
     if ended.retry_after_s is not None:
         requested_s = min(ended.retry_after_s, backoff.longest_retry_after_s)
         wait_s = max(wait_s, requested_s + backoff.base_s * jitter)
@@ -158,11 +158,12 @@ def repeat_after_s(error: Unreachable, failures: int, *, is_read: bool) -> float
         return error.retry_after_s
     is_broken_read = is_read and error.phase != "connect"
     if error.status == HTTPStatus.TOO_MANY_REQUESTS or is_broken_read:
-        return _wait_s(failures, DEFAULT_BACKOFF.cap_s, 0.0, DEFAULT_BACKOFF)
+        return backoff_s(DEFAULT_BACKOFF.base_s, DEFAULT_BACKOFF.cap_s, failures, 0.0)
     return None
 
 
-def _wait_s(failures: int, cap_s: float, jitter: float, backoff: Backoff) -> float:
+def backoff_s(first_s: float, cap_s: float, failures: int, jitter: float) -> float:
+    """Return the wait after so many earlier failures in a row. It doubles up to the cap, and `jitter` adds up to 100 %."""
     doublings = min(failures, 30)  # 2^30 exceeds any cap.
-    wait_s: float = min(backoff.base_s * 2**doublings, cap_s)
+    wait_s: float = min(first_s * 2**doublings, cap_s)
     return wait_s * (1 + jitter)

@@ -34,6 +34,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from metallb_py.kube.errors import Conflict, KubeError, Unreachable
+from metallb_py.kube.retry import backoff_s
 
 K = TypeVar("K", bound=Hashable)
 
@@ -212,7 +213,7 @@ class WorkQueue(Generic[K]):
         if cannot_connect or is_overloaded:
             if now >= self._held_until:  # Otherwise other keys failed at the same time, and this is not new.
                 if cannot_connect:
-                    pause_s = _backoff_s(RECONNECT_FIRST_S, RECONNECT_MAX_S, self._connect_failures, jitter)
+                    pause_s = backoff_s(RECONNECT_FIRST_S, RECONNECT_MAX_S, self._connect_failures, jitter)
                     self._connect_failures += 1
                 self._held_until = now + pause_s
             pause_s = self._held_until - now
@@ -251,7 +252,7 @@ class WorkQueue(Generic[K]):
     def _pause_s(self, item: _Item, error: KubeError, jitter: float) -> float:
         """Return a key's backoff, or the server's Retry-After if that is longer."""
         first_s = self._limits.first_retry_s
-        pause_s = _backoff_s(first_s, self._limits.longest_retry_s, item.failures, jitter)
+        pause_s = backoff_s(first_s, self._limits.longest_retry_s, item.failures, jitter)
         if item.reset_backoff:
             pause_s = first_s * (1 + jitter)
         if isinstance(error, Unreachable) and error.retry_after_s is not None:
@@ -282,9 +283,3 @@ class WorkQueue(Generic[K]):
             self._busy.add(key)
         else:
             self._busy.discard(key)
-
-
-def _backoff_s(first_s: float, longest_s: float, failures: int, jitter: float) -> float:
-    doublings = min(failures, 16)
-    pause_s: float = min(first_s * 2**doublings, longest_s)
-    return pause_s * (1 + jitter)

@@ -244,7 +244,7 @@ async def test_event_is_dropped_and_counted_after_the_retry_limit() -> None:
 
     async with responding(answer) as server, recording(server.url) as recorder:
         recorder.emit(WEB, "Normal", "r", "n")
-        await until(lambda: recorder.dropped == 1)
+        await until(lambda: recorder.correlator.dropped == 1)
     assert tries == 12
 
 
@@ -258,7 +258,7 @@ async def test_temporarily_denied_event_is_retried() -> None:
     async with responding(answer) as server, recording(server.url) as recorder:
         recorder.emit(WEB, "Normal", "r", "n")
         await until(lambda: not codes and not len(recorder.correlator))
-    assert recorder.dropped == 0
+    assert recorder.correlator.dropped == 0
 
 
 async def test_a_refusal_is_logged_once_and_does_not_hold_up_the_next() -> None:
@@ -275,7 +275,7 @@ async def test_a_refusal_is_logged_once_and_does_not_hold_up_the_next() -> None:
         recorder._log = Log()
         for number in range(3):
             recorder.emit(WEB, "Normal", "r", f"n{number}")
-        await until(lambda: recorder.dropped == 3)
+        await until(lambda: recorder.correlator.dropped == 3)
     assert [facts["error"] for facts in stored] == ["events is forbidden"]
 
 
@@ -300,7 +300,7 @@ async def test_several_events_are_written_at_a_time() -> None:
         async with asyncio.timeout(PATIENCE_S):
             await done.wait()
         task.cancel()
-    assert recorder.dropped == 0
+    assert recorder.correlator.dropped == 0
 
 
 async def test_the_cache_drops_deleted_and_recreated_services(monkeypatch) -> None:
