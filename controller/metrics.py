@@ -151,27 +151,16 @@ class Metrics(Collector):
     def _pools(self) -> Iterator[Metric]:
         """Pools that are larger than an int64 show its maximum, as in MetalLB."""
         ledger = self._ledger()
-        families = {
-            name: GaugeMetricFamily(f"metallb_allocator_{name}", text, labels=("pool",))
-            for name, text in (
-                ("addresses_total", "Usable IP addresses in the pool."),
-                ("addresses_in_use_total", "Distinct IP addresses in use."),
-                ("ipv4_addresses_total", "Usable IPv4 addresses in the pool."),
-                ("ipv4_addresses_in_use_total", "Distinct IPv4 addresses in use."),
-                ("ipv6_addresses_total", "Usable IPv6 addresses in the pool."),
-                ("ipv6_addresses_in_use_total", "Distinct IPv6 addresses in use."),
-            )
-        }
-        for pool in ledger.pools:
-            ipv4 = ledger.usage(pool, 4)
-            ipv6 = ledger.usage(pool, 6)
-            families["addresses_total"].add_metric([pool], min(ipv4.usable + ipv6.usable, INT64_MAX))
-            families["addresses_in_use_total"].add_metric([pool], ipv4.in_use + ipv6.in_use)
-            families["ipv4_addresses_total"].add_metric([pool], min(ipv4.usable, INT64_MAX))
-            families["ipv4_addresses_in_use_total"].add_metric([pool], ipv4.in_use)
-            families["ipv6_addresses_total"].add_metric([pool], min(ipv6.usable, INT64_MAX))
-            families["ipv6_addresses_in_use_total"].add_metric([pool], ipv6.in_use)
-        yield from families.values()
+        for prefix, family, versions in (("", "IP", (4, 6)), ("ipv4_", "IPv4", (4,)), ("ipv6_", "IPv6", (6,))):
+            name = f"metallb_allocator_{prefix}addresses"
+            usable = GaugeMetricFamily(f"{name}_total", f"Usable {family} addresses in the pool.", labels=("pool",))
+            in_use = GaugeMetricFamily(f"{name}_in_use_total", f"Distinct {family} addresses in use.", labels=("pool",))
+            for pool in ledger.pools:
+                usages = [ledger.usage(pool, version) for version in versions]
+                usable.add_metric([pool], min(sum(usage.usable for usage in usages), INT64_MAX))
+                in_use.add_metric([pool], sum(usage.in_use for usage in usages))
+            yield usable
+            yield in_use
         held = GaugeMetricFamily(
             "metallb_controller_service_address", "1 for each IP assigned to a Service.", labels=("service", "ip")
         )

@@ -14,6 +14,7 @@ import msgspec
 
 from config.model import IPAddress, ServiceKey
 from config.rules import DIFFERENT_PODS
+from config.text import join_limited
 
 Port = tuple[str, int]
 """Protocol and number: TCP 53 and UDP 53 are different ports."""
@@ -54,9 +55,7 @@ class Conflict(msgspec.Struct, frozen=True):
     port: Port | None = None
 
     def __str__(self) -> str:
-        users = ", ".join(self.users[:NAMED_MAX])
-        if len(self.users) > NAMED_MAX:
-            users += f" and {len(self.users) - NAMED_MAX} more"
+        users = join_limited(self.users, NAMED_MAX)
         if self.port is not None:
             protocol, number = self.port
             return f'port {protocol}/{number} is already in use on "{self.address}" by {users}'

@@ -312,15 +312,12 @@ def _data_of(secret: Mapping[str, Any] | None) -> Mapping[str, str]:
 def webhooks_ca_patch(document: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any]:
     """Return the merge patch (RFC 7396) that sets the caBundle of every webhook; empty if none is needed."""
     hooks = document.get("webhooks") or []
-    new_configs = [_with_ca(hook.get("clientConfig") or {}, ca_bundle) for hook in hooks]
-    if not any(new_configs):
-        return {}
     # A merge patch replaces a list as a whole, so it must repeat the unchanged webhooks.
     patched_hooks = []
-    for hook, new_config in zip(hooks, new_configs, strict=True):
-        client_config = new_config or hook["clientConfig"]
+    for hook in hooks:
+        client_config = _with_ca(hook.get("clientConfig") or {}, ca_bundle)
         patched_hooks.append({**hook, "clientConfig": client_config})
-    return {"webhooks": patched_hooks}
+    return {} if patched_hooks == hooks else {"webhooks": patched_hooks}
 
 
 def crd_ca_patch(document: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any]:
@@ -331,18 +328,18 @@ def crd_ca_patch(document: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any
     if client_config is None:
         return {}
     new_config = _with_ca(client_config, ca_bundle)
-    if new_config is None:
+    if new_config == client_config:
         return {}
     return {"spec": {"conversion": {"webhook": {"clientConfig": new_config}}}}
 
 
-def _with_ca(client: Mapping[str, Any], ca_bundle: bytes) -> dict[str, Any] | None:
-    """Return the clientConfig with this CA bundle (PEM); None if it already contains it.
+def _with_ca(client: Mapping[str, Any], ca_bundle: bytes) -> Mapping[str, Any]:
+    """Return the clientConfig with this CA bundle (PEM); unchanged if it already contains it.
 
     A larger bundle is left alone: another replica is about to serve a certificate from a newer CA.
     """
     if ca_bundle in _decoded(client.get("caBundle")):
-        return None
+        return client
     return {**client, "caBundle": base64.b64encode(ca_bundle).decode("ascii")}
 
 
