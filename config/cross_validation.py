@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 
@@ -107,20 +107,7 @@ class Validator(Protocol[T_contra]):
         """Remember a revision that is in effect."""
 
 
-T = TypeVar("T")
-
-
-class _AcceptAll(Generic[T]):
-    """A validator that accepts every revision."""
-
-    def findings(self, ref: ObjectRef, revision: T) -> Iterator[Finding]:
-        return iter(())
-
-    def accept(self, ref: ObjectRef, revision: T) -> None:
-        pass
-
-
-class L2Validator(_AcceptAll[L2Advertisement]):
+class L2Validator:
     """Checks the gateways of L2Advertisements against the pools in effect."""
 
     def __init__(self, context: ValidationContext, pools: Sequence[Pool]) -> None:
@@ -142,12 +129,19 @@ class L2Validator(_AcceptAll[L2Advertisement]):
                     remedy = "take it out of the pool's spec.addresses, or correct the annotation"
                     yield Finding(gateway.FIELD, "overlap", message, remedy, value, severity=self._severity)
 
+    def accept(self, ref: ObjectRef, revision: L2Advertisement) -> None:
+        """Remember nothing: L2Advertisements never conflict with each other."""
 
-class ProfileValidator(_AcceptAll[BFDProfile]):
+
+class ProfileValidator:
     """BFDProfiles never conflict with each other; this validator remembers those in effect."""
 
     def __init__(self) -> None:
         self.profiles: dict[str, BFDProfile] = {}
+
+    def findings(self, ref: ObjectRef, revision: BFDProfile) -> Iterator[Finding]:
+        """Report nothing."""
+        return iter(())
 
     def accept(self, ref: ObjectRef, revision: BFDProfile) -> None:
         """Remember a profile."""

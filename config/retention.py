@@ -27,13 +27,10 @@ def findings(annotations: Mapping[str, str]) -> Iterator[Finding]:
     """Yield what is wrong with the annotation."""
     at_most = annotations.get(KEEP_AT_MOST)
     if at_most is not None:
+        path = f'metadata.annotations["{KEEP_AT_MOST}"]'
         remedy = "use a duration such as 1h, 0s to disable retention, or remove the annotation"
         try:
             if parse_duration(at_most.strip()) < 0:
-                yield Finding(_path(KEEP_AT_MOST), "duration", f"{quoted(at_most)} is negative", remedy, show(at_most))
+                yield Finding(path, "duration", f"{quoted(at_most)} is negative", remedy, show(at_most))
         except TextError as problem:
-            yield Finding(_path(KEEP_AT_MOST), "duration", problem.message, remedy, show(at_most))
-
-
-def _path(annotation: str) -> str:
-    return f'metadata.annotations["{annotation}"]'
+            yield Finding(path, "duration", problem.message, remedy, show(at_most))
