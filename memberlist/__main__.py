@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from ipaddress import ip_address
 from pathlib import Path
@@ -149,7 +149,8 @@ def _plain(value: object) -> object:
 
 async def _watch(config: Config, keyring: Keyring | None, seeds: Sequence[tuple[str, int]], lines: _Lines) -> int:
     stop = asyncio.Event()
-    _on_signals(stop.set)
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     agent = Agent(config, keyring=keyring, on_event=lines.write_event)
     try:
         await agent.start()
@@ -170,11 +171,6 @@ async def _watch(config: Config, keyring: Keyring | None, seeds: Sequence[tuple[
     finally:
         await agent.stop()
     return 0
-
-
-def _on_signals(stop: Callable[[], None]) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop)
 
 
 if __name__ == "__main__":

@@ -94,7 +94,7 @@ class Agent:
             transport.port,
             keyring=self._keyring,
             rng=self._rng,
-            nonces=_operating_system_nonce,
+            nonces=lambda: os.urandom(NONCE_LENGTH),
             vetoes=self._vetoes,
         )
         self._serve(self._core.start)
@@ -357,7 +357,3 @@ def _host_and_port(seed: tuple[str, int] | str, default_port: int) -> tuple[str,
     if isinstance(seed, str):
         return parse(seed, port=default_port)
     return seed
-
-
-def _operating_system_nonce() -> bytes:
-    return os.urandom(NONCE_LENGTH)

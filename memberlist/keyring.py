@@ -106,11 +106,6 @@ class Keyring:
         padded = plaintext + bytes([pad]) * pad
         return b"\x00" + nonce + self._cipher(key).encrypt(nonce, padded, associated)
 
-    def decrypt(self, data: bytes, *, associated: bytes) -> bytes:
-        """Like open(), but return only the plaintext."""
-        plaintext, _ = self.open(data, associated=associated)
-        return plaintext
-
     def open(self, data: bytes, *, associated: bytes) -> tuple[bytes, bytes]:
         """Return the plaintext, which is never empty, and the key that opened it.
 

@@ -331,17 +331,13 @@ class Members:
             return self._alive_at_new_address(record, heard, now)
         if heard.incarnation <= record.incarnation:
             return []  # The usual case: gossip repeats everything many times.
-        reason = self._rejection_reason(heard, new_address=False)
-        if reason:
-            self.refused[reason] += 1
+        if self._rejects(heard, new_address=False):
             return []
         return self._update(record, heard, now, moved=False)
 
     def _alive_at_new_address(self, record: Record, heard: Alive, now: float) -> list[Effect]:
         """Apply an address reclaim, whatever its incarnation, or report a name conflict."""
-        reason = self._rejection_reason(heard, new_address=True)
-        if reason:
-            self.refused[reason] += 1
+        if self._rejects(heard, new_address=True):
             return []
         if not self._may_reclaim(record, now):
             return [_name_conflict(record, heard)]
@@ -349,9 +345,7 @@ class Members:
 
     def _add(self, heard: Alive, now: float) -> list[Effect]:
         """Add an unknown member, unless it is rejected."""
-        reason = self._rejection_reason(heard, new_address=True)
-        if reason:
-            self.refused[reason] += 1
+        if self._rejects(heard, new_address=True):
             return []
         record = Record(
             name=heard.node,
@@ -400,19 +394,21 @@ class Members:
             effects.append(Notify(Updated(record.seen())))
         return effects
 
-    def _rejection_reason(self, heard: Alive, *, new_address: bool) -> str | None:
-        """Return the reason to reject an alive message about another member, or None."""
+    def _rejects(self, heard: Alive, *, new_address: bool) -> bool:
+        """Return whether to reject an alive message about another member, and count the reason."""
         address = Endpoint.of(heard.address, heard.port).address
-        if new_address and not self._config.allows(address):
-            return "network"
         is_new_member = heard.node not in self._records
-        if is_new_member and len(self._records) >= self._config.members_max:
-            return "too many members"
         profile, meta = read_mark(heard.meta)
         member = Member(heard.node, address, heard.port, meta, State.ALIVE, heard.incarnation, profile)
-        if self._vetoes.alive(member) is not None:
-            return "veto"
-        return None
+        if new_address and not self._config.allows(address):
+            self.refused["network"] += 1
+        elif is_new_member and len(self._records) >= self._config.members_max:
+            self.refused["too many members"] += 1
+        elif self._vetoes.alive(member) is not None:
+            self.refused["veto"] += 1
+        else:
+            return False
+        return True
 
     def _may_reclaim(self, record: Record, now: float) -> bool:
         """Return whether another address may reclaim this member's name."""

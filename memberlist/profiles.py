@@ -13,7 +13,7 @@ configured() builds a Config for a profile. profile_fallback.py decides when to 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -34,17 +34,14 @@ class Profile:
     extensions: Extensions
     relay_patience: float = 0.8
 
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The fields of a Config that this profile sets."""
+        return {field.name: getattr(self, field.name) for field in fields(self) if field.name != "name"}
+
     def applied(self, config: Config) -> Config:
         """Return the config with this profile's timings."""
-        return replace(
-            config,
-            probe_interval_s=self.probe_interval_s,
-            probe_timeout_s=self.probe_timeout_s,
-            suspicion_mult=self.suspicion_mult,
-            gossip_interval_s=self.gossip_interval_s,
-            relay_patience=self.relay_patience,
-            extensions=self.extensions,
-        )
+        return replace(config, **self.settings)
 
     def detection_time_max_s(self, n: int) -> float:
         """Return the worst-case detection time with n members and no packet loss; see config.py."""
@@ -86,19 +83,5 @@ def configured(profile: str, name: str, bind_address: IPAddress | str, bind_port
     """
     if profile not in PROFILES:
         raise ConfigError(f"profile is {profile!r}; known are {', '.join(PROFILE_NAMES)}")
-    base = lan(name, bind_address, bind_port, profile=profile)
-    profile_settings = _profile_settings(PROFILES[profile].applied(base))
-    return lan(name, bind_address, bind_port, **(profile_settings | settings))
-
-
-def _profile_settings(config: Config) -> dict[str, Any]:
-    fields = (
-        "profile",
-        "probe_interval_s",
-        "probe_timeout_s",
-        "suspicion_mult",
-        "gossip_interval_s",
-        "relay_patience",
-        "extensions",
-    )
-    return {field: getattr(config, field) for field in fields}
+    preset = {"profile": profile, **PROFILES[profile].settings}
+    return lan(name, bind_address, bind_port, **(preset | settings))

@@ -38,14 +38,14 @@ def test_key_rotation() -> None:
     keyring.add(NEW)
     assert len(keyring) == 2
     assert keyring.encrypt(b"m", nonce=NONCE, associated=b"") == Keyring(OLD).encrypt(b"m", nonce=NONCE, associated=b"")
-    assert keyring.decrypt(sealed(NEW), associated=b"aad") == b"hello"
+    assert keyring.open(sealed(NEW), associated=b"aad")[0] == b"hello"
     keyring.use(NEW)
     assert keyring.encrypt(b"m", nonce=NONCE, associated=b"") == Keyring(NEW).encrypt(b"m", nonce=NONCE, associated=b"")
-    assert keyring.decrypt(sealed(OLD), associated=b"aad") == b"hello"
+    assert keyring.open(sealed(OLD), associated=b"aad")[0] == b"hello"
     keyring.remove(OLD)
     keyring.remove(OLD)
     with pytest.raises(AuthError):
-        keyring.decrypt(sealed(OLD), associated=b"aad")
+        keyring.open(sealed(OLD), associated=b"aad")
 
 
 def test_removing_the_primary_or_using_an_unknown_key_fails() -> None:
@@ -59,7 +59,7 @@ def test_removing_the_primary_or_using_an_unknown_key_fails() -> None:
 def test_authenticated_data_must_match() -> None:
     assert len(sealed(OLD)) == len(b"hello") + OVERHEAD
     with pytest.raises(AuthError):
-        Keyring(OLD).decrypt(sealed(OLD), associated=b"other")
+        Keyring(OLD).open(sealed(OLD), associated=b"other")
 
 
 @pytest.mark.parametrize(
@@ -73,14 +73,14 @@ def test_authenticated_data_must_match() -> None:
 )
 def test_malformed_ciphertext_is_rejected(data: bytes, error: type[Exception]) -> None:
     with pytest.raises(error):
-        Keyring(OLD).decrypt(data, associated=b"")
+        Keyring(OLD).open(data, associated=b"")
 
 
 def test_empty_plaintext_is_rejected() -> None:
     with pytest.raises(DecodeError, match="empty"):
-        Keyring(OLD).decrypt(sealed(OLD, b""), associated=b"aad")
+        Keyring(OLD).open(sealed(OLD, b""), associated=b"aad")
     with pytest.raises(DecodeError, match="empty"):
-        Keyring(OLD).decrypt(Keyring(OLD).encrypt_padded(b"", nonce=NONCE, associated=b""), associated=b"")
+        Keyring(OLD).open(Keyring(OLD).encrypt_padded(b"", nonce=NONCE, associated=b""), associated=b"")
 
 
 @pytest.mark.parametrize(
@@ -89,13 +89,13 @@ def test_empty_plaintext_is_rejected() -> None:
 def test_invalid_padding_is_rejected(padded: bytes) -> None:
     data = b"\x00" + Keyring(OLD).encrypt(padded, nonce=NONCE, associated=b"")[1:]
     with pytest.raises(DecodeError, match="padding"):
-        Keyring(OLD).decrypt(data, associated=b"")
+        Keyring(OLD).open(data, associated=b"")
 
 
 @pytest.mark.parametrize("length", range(1, 40))
 def test_padding_round_trip_at_any_length(length: int) -> None:
     data = Keyring(OLD).encrypt_padded(bytes(length), nonce=NONCE, associated=b"l")
-    assert Keyring(OLD).decrypt(data, associated=b"l") == bytes(length)
+    assert Keyring(OLD).open(data, associated=b"l")[0] == bytes(length)
 
 
 def test_repr_hides_keys() -> None:

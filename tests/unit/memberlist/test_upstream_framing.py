@@ -137,7 +137,7 @@ def test_a_stream_with_a_label_where_none_is_expected_is_refused() -> None:
 def test_version_0_padding_round_trip(length: int) -> None:
     keyring = Keyring(KEYS[0])
     sealed = keyring.encrypt_padded(bytes(length), nonce=nonce(), associated=b"aad")
-    assert keyring.decrypt(sealed, associated=b"aad") == bytes(length)
+    assert keyring.open(sealed, associated=b"aad")[0] == bytes(length)
 
 
 @pytest.mark.parametrize("key", KEYS)
@@ -146,9 +146,9 @@ def test_both_encryption_versions_need_the_associated_data(key: bytes, padded: b
     keyring = Keyring(key)
     encrypt = keyring.encrypt_padded if padded else keyring.encrypt
     sealed = encrypt(b"this is a plain text message", nonce=nonce(), associated=b"aad")
-    assert keyring.decrypt(sealed, associated=b"aad") == b"this is a plain text message"
+    assert keyring.open(sealed, associated=b"aad")[0] == b"this is a plain text message"
     with pytest.raises(AuthError):
-        keyring.decrypt(sealed, associated=b"other")
+        keyring.open(sealed, associated=b"other")
 
 
 @pytest.mark.parametrize("length", range(1, 40))
@@ -187,10 +187,10 @@ def test_the_key_in_use_cannot_be_removed() -> None:
 def test_secondary_key_decrypts_until_removed() -> None:
     keyring = Keyring(KEYS[0], [KEYS[1]])
     sealed = Keyring(KEYS[1]).encrypt(b"hello", nonce=nonce(), associated=b"")
-    assert keyring.decrypt(sealed, associated=b"") == b"hello"
+    assert keyring.open(sealed, associated=b"")[0] == b"hello"
     keyring.remove(KEYS[1])
     with pytest.raises(AuthError):
-        keyring.decrypt(sealed, associated=b"")
+        keyring.open(sealed, associated=b"")
 
 
 def test_key_added_at_runtime_decrypts_the_next_packet() -> None:
