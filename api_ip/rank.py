@@ -66,7 +66,7 @@ class Rank:
     def on_heartbeat(self, now: float, heartbeat: Heartbeat, *, holding: bool) -> None:
         """Take another node's heartbeat."""
         self.reachability.on_heartbeat(now, heartbeat, holding=holding)
-        flaw = heartbeat.flaw or Flaw.NONE
+        flaw = heartbeat.flaw
         ready_holder = not holding and heartbeat.state is State.READY
         # Another try must not take the IP from a holder that may be serving.
         holder_keeps_ip = flaw <= self._certificate
@@ -90,8 +90,7 @@ class Rank:
 
     def _is_good_holder(self, heartbeat: Heartbeat) -> bool:
         """Return whether the sender serves the IP, and ranks no lower than this node would."""
-        flaw = heartbeat.flaw or Flaw.NONE
-        if flaw > self._certificate or flaw >= Flaw.OTHER_CLUSTER:
+        if heartbeat.flaw > self._certificate or heartbeat.flaw >= Flaw.OTHER_CLUSTER:
             return False
         if heartbeat.state is State.RESUMING:
             # A holder that was alone serves in this state when it first hears a newcomer.

@@ -111,7 +111,7 @@ class Reachability:
         complains = heartbeat.state is State.CANNOT_CONNECT
         holders_flaw: int = Flaw.NONE
         if heartbeat.state is State.READY:
-            holders_flaw = heartbeat.flaw or Flaw.NONE
+            holders_flaw = heartbeat.flaw
         if complains or holders_flaw >= Flaw.CANNOT_CONNECT:
             self._disputed_until = now + COMPLAINT_S
         # If an unreachable holder complains about its successor, that is still the same fault.
