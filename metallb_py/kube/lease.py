@@ -134,23 +134,40 @@ class Rest(Enum):
     WAKING = "it waits for the first renewal after a rest"
 
 
+class _Permission(Enum):
+    """What a candidate knows about its Role's permission for Leases.
+
+        state          next state
+        PRESUMED       PROBING after a 403
+        PROBING        DENIED_ALONE or ALL_DENIED, by the result of the Probe
+        ALL_DENIED     after a 403: MISSING if FORBIDDEN_GRACE_S are over and the Lease is free, and otherwise PROBING
+        DENIED_ALONE   MISSING after a 403, if the Lease is free
+
+    A successful write, or another holder's Lease, returns every state to PRESUMED. So does an outage, except for MISSING.
+    """
+
+    PRESUMED = "no request is known to be denied"
+    PROBING = "it asks whether the API server serves something else that the Role grants"
+    ALL_DENIED = "the API server denies that too, so it may be starting"
+    DENIED_ALONE = "the API server serves that"
+    MISSING = "it leads without a Lease"
+
+
 class Candidate:
     """A leader election candidate. Call `next`, perform the step, report the result, and repeat."""
 
     def __init__(self, identity: str, timing: LeaseTiming) -> None:
         self.identity = identity
         self.timing = timing
-        self.without_lease = False
-        """Whether it leads without a Lease, for lack of RBAC permission."""
         self.rest = Rest.AWAKE
         self._record: LeaseRecord | None = None
         self._version: str | None = None
         self._seen_at: float | None = None
         self._must_read = True
         self._until: float | None = None
-        self._forbidden_since: float | None = None
-        self._probe = False
-        self._rbac_ready = False
+        self._permission = _Permission.PRESUMED
+        self._forbidden_since = 0.0
+        """When the permission last ceased to be PRESUMED."""
         self._next_at = 0.0
         self._busy_at = -inf
         self._wake_at = inf
@@ -163,6 +180,11 @@ class Candidate:
     def holder(self) -> str:
         """The holder of the Lease, as far as known."""
         return self._record.holder if self._record is not None else ""
+
+    @property
+    def without_lease(self) -> bool:
+        """Whether it leads without a Lease, for lack of RBAC permission."""
+        return self._permission is _Permission.MISSING
 
     def leads(self, now: ClockReading) -> bool:
         """Return whether this process may decide now. Ask immediately before every action, and see Rest for writes."""
@@ -185,7 +207,7 @@ class Candidate:
             return Wait(self.timing.renew_s)
         if now.slow < self._next_at:
             return Wait(self._next_at - now.slow)
-        if self._probe:
+        if self._permission is _Permission.PROBING:
             return Probe()
         if self._must_read:
             return Read()
@@ -253,7 +275,7 @@ class Candidate:
             self._extend_if_late(now)
             self._renewal_due_at = inf
         if not self._is_free(now):
-            self._reset_forbidden()
+            self._permission = _Permission.PRESUMED
 
     def written(self, record: LeaseRecord, version: str, sent: ClockReading, now: ClockReading) -> None:
         """Report that a write begun at `sent` succeeded."""
@@ -265,7 +287,7 @@ class Candidate:
         self._record = record
         self._version = version
         self._seen_at = sent.slow
-        self._reset_forbidden()
+        self._permission = _Permission.PRESUMED
         self._until = sent.fast + timing.renew_deadline_s
         self._next_at = sent.slow + self.timing.renew_s
 
@@ -277,37 +299,32 @@ class Candidate:
     def failed(self, now: ClockReading) -> None:
         """Report an unknown result. Try again soon; a leader continues until its time is up."""
         if not self.without_lease:
-            self._reset_forbidden()  # After an outage, the API server may deny everything for a while.
+            self._permission = _Permission.PRESUMED  # After an outage, the API server may deny everything for a while.
         self._schedule_read(now)
 
     def forbidden(self, sent: ClockReading, now: ClockReading) -> None:
         """Report that a request begun at `sent` got a 403."""
         self._schedule_read(now)
-        if self._forbidden_since is None:
+        if self._permission is _Permission.PRESUMED:
             self._forbidden_since = now.slow
         grace_expired = sent.slow - self._forbidden_since >= FORBIDDEN_GRACE_S
-        lacks_permission = self._rbac_ready or grace_expired
+        is_rbac_ready = self._permission in {_Permission.DENIED_ALONE, _Permission.MISSING}
+        lacks_permission = is_rbac_ready or grace_expired
         if lacks_permission and self._is_free(now):
-            self.without_lease = True
+            self._permission = _Permission.MISSING
             self.rest = Rest.AWAKE
             self._next_at = now.slow + self.timing.renew_s
-        elif not self._rbac_ready:
-            self._probe = True
+        elif not is_rbac_ready:
+            self._permission = _Permission.PROBING
             self._next_at = now.slow
 
     def probed(self, now: ClockReading, *, served: bool) -> None:
         """Report whether the API server serves something else that our Role grants."""
-        self._probe = False
-        self._rbac_ready = served
-        if not served:
+        if served:
+            self._permission = _Permission.DENIED_ALONE
+        else:
+            self._permission = _Permission.ALL_DENIED
             self._schedule_read(now)
-
-    def _reset_forbidden(self) -> None:
-        """Discard all evidence that the Role lacks permission."""
-        self.without_lease = False
-        self._probe = False
-        self._rbac_ready = False
-        self._forbidden_since = None
 
     def _schedule_read(self, now: ClockReading) -> None:
         self._must_read = True
