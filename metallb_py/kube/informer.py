@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from enum import Enum, auto
 from math import inf
 from typing import Any, Final, Generic, TypeVar
 
@@ -60,6 +61,25 @@ class ReflectorStats(msgspec.Struct):
     undecoded: int = 0
     last_outcome: Outcome = Outcome.LISTED
     last_error: str = ""
+
+
+class _Phase(Enum):
+    """What a reflector is doing. Each step leads from WAITING to LISTING or OPENING, and back when it ends."""
+
+    WAITING = auto()
+    LISTING = auto()
+    OPENING = auto()
+    """It has yet to get a watch. WATCHING follows once the server has accepted one."""
+    WATCHING = auto()
+
+
+class _Restart(Enum):
+    """What must replace the running watch. A request sets it, and the start of that step returns it to NONE."""
+
+    NONE = auto()
+    WATCH = auto()
+    LIST = auto()
+    """It also serves a request for WATCH, because a new watch follows every list."""
 
 
 class Reflector(Generic[T]):
@@ -115,13 +135,12 @@ class Reflector(Generic[T]):
         self._backoff = backoff or Backoff()
         self._version = ""
         self._check_version_at = 0.0
-        self._opened = False
-        self._listing_since: float | None = None
+        self._phase = _Phase.WAITING
+        self._restart = _Restart.NONE
+        self._listing_since = 0.0
         self._listed_since: float | None = None
         self._listed = asyncio.Event()
-        self._list_next = False
         self._uses_short_watches = False
-        self._reopen_next = False
         self._overdue_at = inf
         """When a short watch should have ended, if none has since."""
         self._server_is_down = False
@@ -147,7 +166,6 @@ class Reflector(Generic[T]):
         while True:
             started = loop.time()
             events_before = self.stats.events
-            self._opened = False
             outcome = Outcome.ENDED
             retry_after_s = None
             try:
@@ -170,18 +188,19 @@ class Reflector(Generic[T]):
                 self._store.kind_removed = True
                 if self._store.replace((), self._safe_fingerprint):
                     self._dirty.set()
-            self._listing_since = None
+            opened = self._phase is _Phase.WATCHING
+            self._phase = _Phase.WAITING
             if outcome is Outcome.NO_CONNECTION:
                 self._server_is_down = True
             if outcome not in {Outcome.BROKEN, Outcome.BUSY}:  # After a hang or a refusal, other clients may know more.
                 self._overdue_at = inf
-            if self._list_next and outcome is Outcome.ENDED:
+            if self._restart is _Restart.LIST and outcome is Outcome.ENDED:
                 step = Step.LIST
                 continue
-            if self._reopen_next and outcome is Outcome.ENDED:
+            if self._restart is _Restart.WATCH and outcome is Outcome.ENDED:
                 continue
             lasted_s = loop.time() - started
-            ended = StepResult(outcome, lasted_s, self._opened, self.stats.events - events_before, retry_after_s)
+            ended = StepResult(outcome, lasted_s, opened, self.stats.events - events_before, retry_after_s)
             upcoming = next_step(record, step, ended, jitter=self._rng.random(), backoff=self._backoff)
             self.stats.last_outcome = outcome
             if upcoming.record.failures > record.failures or outcome not in {Outcome.LISTED, Outcome.ENDED}:
@@ -192,7 +211,7 @@ class Reflector(Generic[T]):
                 else:
                     await asyncio.sleep(upcoming.wait_s)
             stale = loop.time() >= self.freshness.stale_at
-            must_list = self._list_next or stale
+            must_list = self._restart is _Restart.LIST or stale
             step = Step.LIST if must_list else upcoming.step
             record = upcoming.record
 
@@ -203,7 +222,7 @@ class Reflector(Generic[T]):
         """
         assert self._consistent, "requires consistent=True"
         while self._listed_since is None or self._listed_since < moment:
-            if self._listing_since is None or self._listing_since < moment:
+            if self._phase is not _Phase.LISTING or self._listing_since < moment:
                 self._force_relist()
             self._listed.clear()
             await self._listed.wait()
@@ -215,7 +234,8 @@ class Reflector(Generic[T]):
         self._uses_short_watches = on
         self._overdue_at = inf
         if on:
-            self._reopen_next = True
+            if self._restart is _Restart.NONE:
+                self._restart = _Restart.WATCH
             self._end_watch()
 
     def may_have_missed_changes(self, now: float) -> bool:
@@ -242,7 +262,7 @@ class Reflector(Generic[T]):
 
     def _force_relist(self) -> None:
         """Force a relist, ending any running watch."""
-        self._list_next = True
+        self._restart = _Restart.LIST
         self._end_watch()
 
     def _end_watch(self) -> None:
@@ -266,8 +286,9 @@ class Reflector(Generic[T]):
     async def _list(self) -> None:
         self.stats.lists += 1
         started = asyncio.get_running_loop().time()
+        self._phase = _Phase.LISTING
         self._listing_since = started
-        self._list_next = False
+        self._restart = _Restart.NONE
         was_stale = started >= self.freshness.stale_at
         listing = await list_for_reflector(
             self._client, self._resource, self._scope, self._version, consistent=self._consistent
@@ -292,13 +313,14 @@ class Reflector(Generic[T]):
 
     async def _watch(self) -> None:
         loop = asyncio.get_running_loop()
+        self._phase = _Phase.OPENING
         if loop.time() >= self._check_version_at:
             current_version = await self._client.current_version(self._resource, namespace=self._namespace)
             self._check_version(current_version)
-        if self._list_next:
+        if self._restart is _Restart.LIST:
             return
         self.stats.watches += 1
-        self._reopen_next = False
+        self._restart = _Restart.NONE
         wanted_s = SHORT_WATCH_S if self._uses_short_watches else self._rng.uniform(*self._watch_range_s)
         self.freshness.watch_s = min(wanted_s, self._idle_limit.longest_watch_s(loop.time()))
         watch = self._client.open_watch(
@@ -315,7 +337,7 @@ class Reflector(Generic[T]):
         silent_since = inf
         try:
             async with asyncio.timeout(None) as self._watching, watch as events:
-                self._opened = True
+                self._phase = _Phase.WATCHING
                 self._server_has_answered()
                 self._log_recovery()
                 silent_since = loop.time()
@@ -324,7 +346,7 @@ class Reflector(Generic[T]):
                 async for event in events:
                     silent_since = loop.time()
                     self._postpone_overdue(max(self._overdue_at, silent_since + grace_s))
-                    if self._list_next or self._reopen_next:
+                    if self._restart is not _Restart.NONE:
                         return
                     self._apply(event)
                     if event.kind is EventKind.BOOKMARK:
