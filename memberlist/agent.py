@@ -156,26 +156,13 @@ class Agent:
         return self._core.profile if self._core is not None else ""
 
     @property
-    def isolated(self) -> bool:
-        """Whether this member appears to be on the minority side of a partition; see isolation.py."""
-        return self._core is not None and self._core.isolation.active
-
-    @property
     def heard_at(self) -> float | None:
         """The event loop's time of the last packet from a member; None unless the agent runs with Config.safeguards."""
         return self._core.heard_at if self._core is not None else None
 
     def counters(self) -> dict[str, float]:
         """Return failure detection statistics: answered and discarded probes, ping loss, health score and longest stall."""
-        if self._core is None:
-            return {}
-        return {
-            "probes_answered": self._core.probes_answered,
-            "probes_voided": self._core.probes_voided,
-            "pings_lost_share": self._core.pings_lost or 0.0,
-            "health": self._core.health,
-            "longest_stall_s": self._core.lag.longest_s,
-        }
+        return self._core.counters() if self._core is not None else {}
 
     async def join(self, seeds: Sequence[tuple[str, int] | str], *, timeout_s: float = 10.0) -> int:
         """Push/pull with all seeds concurrently; return how many answered.

@@ -172,24 +172,19 @@ class Core:
         return self._prober.answered
 
     @property
-    def probes_voided(self) -> int:
-        """How many probes were discarded because this process stalled."""
-        return self._prober.voided
-
-    @property
-    def pings_lost(self) -> float | None:
-        """The recent loss rate of first pings; None with too few samples."""
-        return self._prober.loss.share()
-
-    @property
     def heard_at(self) -> float | None:
         """When the last packet arrived; None without Config.safeguards."""
         return None if self._safeguards is None else self._safeguards.heard_at
 
-    @property
-    def health(self) -> int:
-        """The local health score, from 0 (healthy) to awareness_max - 1."""
-        return self._awareness.score
+    def counters(self) -> dict[str, float]:
+        """Return failure detection statistics. A probe is voided if this process stalled, and a health of 0 is the best."""
+        return {
+            "probes_answered": self._prober.answered,
+            "probes_voided": self._prober.voided,
+            "pings_lost_share": self._prober.loss.share() or 0.0,
+            "health": self._awareness.score,
+            "longest_stall_s": self.lag.longest_s,
+        }
 
     def refusals(self) -> dict[str, int]:
         """Return the number of rejected packets, streams and well-formed messages, by kind."""
@@ -692,7 +687,7 @@ class Core:
 
     def _may_send_to(self, endpoint: Endpoint) -> bool:
         """Without encryption, an address in a message can be forged, so it must be a known member's."""
-        return self._requires_encryption() or self.members.knows(endpoint)
+        return self._requires_encryption() or self.members.at(endpoint) is not None
 
     def _requires_encryption(self) -> bool:
         """Return whether we accept only packets that are encrypted with one of our keys."""

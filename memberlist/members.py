@@ -203,10 +203,6 @@ class Members:
         """Return all members that are alive or suspect, this one included, sorted by name."""
         return tuple(self._records[name].seen() for name in sorted(self._living))
 
-    def knows(self, endpoint: Endpoint) -> bool:
-        """Return whether a known member uses this address and port."""
-        return self.at(endpoint) is not None
-
     def at(self, endpoint: Endpoint) -> Record | None:
         """Return the member that uses this address and port, or None."""
         return self._by_endpoint.get((endpoint.host, endpoint.port))

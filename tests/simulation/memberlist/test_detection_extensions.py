@@ -316,9 +316,9 @@ def test_probe_during_a_local_stall_is_discarded() -> None:
     harness.now = due + 2.0
     effects = harness.core.tick(harness.now)
     assert events(effects, Suspected) == []
-    assert harness.core.probes_voided == 1
+    assert harness.core.counters()["probes_voided"] == 1
     assert harness.core.lag.longest_s == pytest.approx(2.0)
-    assert harness.core.health == 1
+    assert harness.core.counters()["health"] == 1
 
 
 def test_suspects_get_time_to_refute_after_a_local_stall() -> None:

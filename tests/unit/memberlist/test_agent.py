@@ -251,8 +251,7 @@ async def test_fast_profile_detects_a_crash_over_real_sockets() -> None:
         await until(lambda: all(ours.agent.counters()["probes_answered"] >= 3 for ours in (a, b, c)))
         await c.agent.stop()
         await until(lambda: a.names() == b.names() == ["a", "b"])
-        assert not a.agent.isolated
-    assert (c.agent.profile, c.agent.isolated, c.agent.counters()) == ("", False, {})
+    assert (c.agent.profile, c.agent.counters()) == ("", {})
 
 
 async def test_foreign_member_triggers_a_profile_fallback() -> None:

@@ -326,8 +326,8 @@ def test_moved_member_is_indexed_at_its_new_endpoint() -> None:
     members.dead(Dead(1, "x", "x"), 1.0)
     members.alive(alive(address=b"\x0a\0\0\x63", port=99), 2.0)
     assert record(members).endpoint == Endpoint.of("10.0.0.99", 99)
-    assert members.knows(Endpoint.of("10.0.0.99", 99))
-    assert not members.knows(Endpoint.of("192.0.2.7", 7946))
+    assert members.at(Endpoint.of("10.0.0.99", 99))
+    assert not members.at(Endpoint.of("192.0.2.7", 7946))
 
 
 def test_own_accusation_is_first_hand() -> None:

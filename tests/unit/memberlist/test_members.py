@@ -350,5 +350,5 @@ def test_endpoint_format_and_ipv4_mapped_addresses() -> None:
 
 def test_knows_matches_address_and_port() -> None:
     table = Table().with_x()
-    assert table.members.knows(Endpoint.of(X, 7946))
-    assert not table.members.knows(Endpoint.of(X, 7947))
+    assert table.members.at(Endpoint.of(X, 7946))
+    assert not table.members.at(Endpoint.of(X, 7947))

@@ -72,7 +72,7 @@ class Probing:
 
     @property
     def score(self) -> int:
-        return self.machine.core.health
+        return int(self.machine.core.counters()["health"])
 
     def to_the_end(self, sequence: int, *, nacks: int = 0, ack: bool = False) -> None:
         """Let the probe time out, get these answers, and let it end."""
