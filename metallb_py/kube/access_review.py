@@ -41,21 +41,16 @@ class _User(msgspec.Struct, frozen=True, kw_only=True):
     extra: dict[str, list[str]] | None = None
 
 
-class _TokenStatus(msgspec.Struct, frozen=True, kw_only=True):
+class _Status(msgspec.Struct, frozen=True, kw_only=True):
+    """A TokenReview sets the first two fields, and a SubjectAccessReview the last."""
+
     authenticated: bool = False
     user: _User = _User()
-
-
-class _TokenReview(msgspec.Struct, frozen=True, kw_only=True):
-    status: _TokenStatus = _TokenStatus()
-
-
-class _AccessStatus(msgspec.Struct, frozen=True, kw_only=True):
     allowed: bool = False
 
 
-class _AccessReview(msgspec.Struct, frozen=True, kw_only=True):
-    status: _AccessStatus = _AccessStatus()
+class _Review(msgspec.Struct, frozen=True, kw_only=True):
+    status: _Status = _Status()
 
 
 _Key = tuple[bytes, str, str]
@@ -114,7 +109,7 @@ class AccessReviewer:
     async def _review(self, token: str, path: str, verb: str) -> HTTPStatus:
         review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
         response = await self._client.post(TOKEN_REVIEWS, review)
-        identity = msgspec.json.decode(response, type=_TokenReview).status
+        identity = msgspec.json.decode(response, type=_Review).status
         if not identity.authenticated:
             return HTTPStatus.UNAUTHORIZED
         spec: dict[str, object] = {
@@ -126,5 +121,5 @@ class AccessReviewer:
         }
         review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec}
         response = await self._client.post(ACCESS_REVIEWS, review)
-        access = msgspec.json.decode(response, type=_AccessReview).status
+        access = msgspec.json.decode(response, type=_Review).status
         return HTTPStatus.OK if access.allowed else HTTPStatus.FORBIDDEN

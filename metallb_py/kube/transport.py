@@ -164,11 +164,6 @@ class Transport:
         """The address of the API server, for logs."""
         return self._credentials.access.server
 
-    @property
-    def problem(self) -> str:
-        """Why the credentials on disk are not in use; empty when they are. For status pages."""
-        return self._credentials.problem
-
     async def call(self, request: Request, limit_s: float = CALL_LIMIT_S) -> bytes:
         """Return the whole response to a request."""
         loop = asyncio.get_running_loop()

@@ -320,6 +320,6 @@ async def test_rotated_certificates_that_cannot_be_used_are_remembered_as_a_prob
             ca = base64.b64encode(b"no certificate")
             assert await credentials.reload(credentials.access)
             await client.get(SERVICES, "a", "default")
-            assert "rotated certificates" in client.problem
+            assert "rotated certificates" in credentials.problem
         finally:
             await client.close()
