@@ -6,20 +6,23 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from config.model import IPAddress
 from lbctl.analysis.doctor.framework import CheckResult
 from lbctl.analysis.doctor.probes import (
+    Answers,
     Omission,
     Probe,
     ProbeResult,
     accepted,
     connections,
     evaluate,
+    judge,
     plan,
     uncontested,
     untried_connections,
 )
 from lbctl.analysis.explain.service_causes import Cause, Label
-from lbctl.analysis.findings import Finding
+from lbctl.analysis.findings import Finding, by_severity
 from lbctl.facts import api, probe_client
 from lbctl.facts.model import Connection, Facts
 from metallb_py.kube.client import KubeClient
@@ -27,26 +30,13 @@ from metallb_py.kube.client import KubeClient
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """The result of the probes, the IPs that no foreign host has, and the IPs that accepted a connection."""
+    """The result of the probes for doctor, and the IPs that no foreign host has. The rest is for one Service's explanation."""
 
     result: CheckResult
-    uncontested: frozenset[str] = frozenset()
-    accepted: frozenset[str] = frozenset()
-    connections: tuple[Connection, ...] = ()
-    untried: tuple[str, ...] = ()
-
-    @property
-    def causes(self) -> list[Cause]:
-        """The findings of one Service's probes. Except for a conflict, they are warnings while another port of the IP works."""
-        failures = [(self._label(finding), finding) for finding in self.result.findings]
-        warnings = [(Label.WARNING, warning) for warning in self.result.warnings]
-        return failures + warnings
-
-    def _label(self, finding: Finding) -> Label:
-        if finding.code == "LB071":
-            return Label.CONFLICT
-        another_port_works = any(finding.names(address) for address in self.accepted)
-        return Label.WARNING if another_port_works else Label.BROKEN
+    uncontested: frozenset[str]
+    causes: Sequence[Cause]
+    connections: tuple[Connection, ...]
+    untried: tuple[str, ...]
 
 
 async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Probed:
@@ -78,9 +68,7 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
     return conclude(facts, later, probed, left_out)
 
 
-def conclude(
-    facts: Facts, later: Facts, probed: Sequence[tuple[str, Probe, ProbeResult]], left_out: Sequence[Omission]
-) -> Probed:
+def conclude(facts: Facts, later: Facts, probed: Answers, left_out: Sequence[Omission]) -> Probed:
     """Evaluate the probes of the IPs that have not moved, according to the facts read after them. Pure."""
     changed = set()
     if later.layer2 is not None:
@@ -89,5 +77,17 @@ def conclude(
     moved = changed_services & {probe.service for _, probe, _ in probed}
     probed = [(node, probe, result) for node, probe, result in probed if probe.service not in moved]
     left_out = [*left_out, *(Omission("its IP moved during the test", service) for service in sorted(moved))]
-    result = evaluate(facts, probed, left_out)
-    return Probed(result, uncontested(probed), accepted(probed), connections(probed), untried_connections(result, left_out))
+    findings, inconclusive = judge(facts, probed)
+    failures, warnings = by_severity(finding for _, finding in findings)
+    causes = [(_label(finding, accepted(probed)), finding) for finding in (*failures, *warnings)]
+    untried = untried_connections(facts, probed, [*left_out, *dict.fromkeys(inconclusive)])
+    return Probed(evaluate(facts, probed, left_out), uncontested(probed), causes, connections(probed), untried)
+
+
+def _label(finding: Finding, working: Sequence[IPAddress]) -> Label:
+    """Except for a conflict, a failure is only a warning while another port of the IP works."""
+    if finding.advisory:
+        return Label.WARNING
+    if finding.code == "LB071":
+        return Label.CONFLICT
+    return Label.BROKEN if finding.ips.isdisjoint(working) else Label.WARNING

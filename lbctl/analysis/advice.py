@@ -37,7 +37,7 @@ def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Fi
     """Return the finding with a remedy for this installation, and for the Service that it is about."""
     if facts.is_absent and finding.code in _DAEMON_MISSING:
         return replace(finding, advice=f"{facts.not_installed}. To install it, see docs/how-to/install.md.")
-    if finding.code in _USED_TWICE and any(finding.names(str(ip)) for ip in api_server_ips.off_nodes(facts)):
+    if finding.code in _USED_TWICE and finding.ips & api_server_ips.off_nodes(facts):
         return replace(finding, advice=_KEEP_API_SERVERS_IP)
     if finding.code in _UNEQUAL_SPEAKERS and facts.runs_metallb:
         return replace(finding, advice=_FINISH_MIGRATION)

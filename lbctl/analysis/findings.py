@@ -7,8 +7,9 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from config.codes import CODES, Symptom
+from config.model import IPAddress
 from controller import quotas
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, parse_ips
 from lbctl.facts.statuses import AnyStatus
 from metallb_py.status.speaker import SpeakerStatus
 
@@ -23,6 +24,8 @@ class Finding:
     """A remedy for this very case, which replaces that of the code."""
     nodes: frozenset[str] = field(default=frozenset(), compare=False)
     """The nodes that it is about; empty if it is not limited to some."""
+    ips: frozenset[IPAddress] = field(default=frozenset(), compare=False)
+    """The external IPs that it is about; empty if it is not limited to some."""
     port: str = field(default="", compare=False)
     """The only port that it is about, such as 80/TCP."""
     advisory: bool = field(default=False, compare=False)
@@ -49,6 +52,10 @@ class Finding:
         """Return the finding, limited to one node."""
         return replace(self, nodes=frozenset({node}))
 
+    def about(self, ip: IPAddress | str) -> Finding:
+        """Return the finding, limited to one external IP."""
+        return replace(self, ips=frozenset(parse_ips([str(ip)])))
+
     def seen_at(self, place: str, cause: str) -> Finding:
         """Return the finding as one occurrence of a cause that other nodes may have too."""
         return replace(self, place=place, cause=cause)
@@ -57,14 +64,16 @@ class Finding:
         """Return the finding with the name of its Service, for a list that covers several."""
         return replace(self, text=f"{service}: {self.text}", cause=self.cause or self.text, service=service)
 
-    def names(self, address: str) -> bool:
-        """Return whether its message names an IP."""
-        words = self.text.replace(",", " ").replace(";", " ").split()
-        return address in words or f"{address}:" in words  # Colons cannot be separators, because IPv6 addresses have them.
-
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""
         return {"code": self.code, "finding": self.text, "remedy": self.remedy}
+
+
+def relayed(code: str, message: str, advice: str = "") -> Finding:
+    """Return a finding in a daemon's words. Its Events, conditions and /status have no field for the IPs that they mean."""
+    words = message.replace(",", " ").replace(";", " ").split()
+    words += [word.removesuffix(":") for word in words]  # Colons cannot be separators, because IPv6 addresses have them.
+    return Finding(code, message, advice, ips=frozenset(parse_ips(words)))
 
 
 def result_data(result: Any) -> dict[str, object]:

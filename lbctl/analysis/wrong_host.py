@@ -55,7 +55,7 @@ class Hosts:
         else:
             return None
         from_node = [mac in self.nodes_by_mac for mac in macs]
-        finding = Finding("LB071", text, _ANOTHER_NODE_ANSWERS if all(from_node) else "")
+        finding = Finding("LB071", text, _ANOTHER_NODE_ANSWERS if all(from_node) else "").about(self.address)
         if any(from_node):
             return finding
         return replace(finding, advice=f"{innocent} Otherwise: {finding.remedy}", advisory=not connections_fail)

@@ -16,7 +16,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces, node_paths
 from lbctl.analysis.services import endpoints, network_policies, pod_ports, reachability
 from lbctl.analysis.wrong_host import Hosts
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, parse_ips
 from metallb_py.kube.objects import Service, ServicePort
 
 MISS_CHANCE: Final = 0.001
@@ -99,7 +99,7 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
     node_names = {node.metadata.name for node in facts.nodes or ()}
     findings = [finding for explanation in explained for finding in explanation.findings]
     warnings = [warning for explanation in explained for warning in explanation.warnings]
-    siblings = {ip for explanation in explained for ip in explanation.addresses} - {str(address)}
+    all_ips = parse_ips(ip for explanation in explained for ip in explanation.addresses)
     routers = {peer: nodes for explanation in explained for peer, nodes in explanation.routers.items()}
 
     def port_of(view: Service, port: ServicePort) -> Port:
@@ -113,8 +113,8 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
         )
 
     def applies(finding: Finding) -> bool:
-        """Leave out what names only the other IP of a dual-stack Service."""
-        return finding.names(str(address)) or not any(map(finding.names, siblings))
+        """Leave out what is only about the other IP of a dual-stack Service."""
+        return address in finding.ips or finding.ips.isdisjoint(all_ips)
 
     owner = next((explanation.announced_by for explanation in explained if explanation.announced_by), None)
     entry_nodes = {node for nodes in routers.values() for node in nodes}

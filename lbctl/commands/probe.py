@@ -13,7 +13,6 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from config import node_addresses
 from config.model import IPAddress
 from config.text import LINE_MAX, TextError, join_limited
 from config.values import parse_address
@@ -32,7 +31,7 @@ from lbctl.commands.explain import namespace_of, service_key
 from lbctl.commands.who import look_up
 from lbctl.facts import environment, pod_ports
 from lbctl.facts.collect import collect_facts
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, parse_ips
 from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names, duration_s
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
@@ -303,7 +302,7 @@ def _of_service(options: argparse.Namespace, facts: Facts) -> list[Target] | Ver
     if explanation is None:
         return Verdict("UNKNOWN", f"cannot read Service {key}; name its IP and --port instead")
     explanation = with_related(explanation, facts)
-    addresses = node_addresses.read(("ExternalIP", text) for text in explanation.addresses)
+    addresses = parse_ips(explanation.addresses)
     if not addresses:
         return Verdict("FAIL", explanation.sentence, explanation.findings)
     return [target(address, [explanation], facts) for address in addresses]

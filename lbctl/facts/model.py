@@ -504,10 +504,15 @@ def _unknown_sections(decoded: Iterable[Decoded]) -> Iterator[ReadFailure]:
         yield UnknownSections(f"{join_limited(sorted(keys[why]), 5)} in /status of {join_limited(sorted(names), 3)}", why)
 
 
+def parse_ips(texts: Iterable[str]) -> tuple[IPAddress, ...]:
+    """Return the distinct IPs among some texts, which may also be host names or empty."""
+    return node_addresses.read(("ExternalIP", text) for text in texts)
+
+
 def assigned_ips(service: objects.Service | None) -> tuple[IPAddress, ...]:
     """Return the IPs in a Service's status, which may also have host names; none for an unknown Service."""
     entries = () if service is None else service.status.load_balancer.ingress
-    return node_addresses.read(("ExternalIP", entry.ip) for entry in entries or ())
+    return parse_ips(entry.ip for entry in entries or ())
 
 
 def shown_addresses(service: objects.Service) -> tuple[str, ...]:

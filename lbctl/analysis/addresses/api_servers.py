@@ -21,4 +21,4 @@ def in_pool(pool: Pool, facts: Facts) -> Iterator[Finding]:
     for ip in sorted(api_server_ips.off_nodes(facts), key=str):
         is_reserved = any(ip in ip_range for ip_range in pool.reserved)
         if ip in pool and not is_reserved:
-            yield Finding("LB008", f"pool {pool.name} contains {ip}, the IP of an API server", _REMEDY, advisory=True)
+            yield Finding("LB008", f"pool {pool.name} contains {ip}, the IP of an API server", _REMEDY, advisory=True).about(ip)

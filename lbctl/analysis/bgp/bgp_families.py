@@ -96,4 +96,4 @@ def _no_next_hop(address: IPAddress, node: str, peer: str) -> Finding:
 
 
 def _finding(address: IPAddress, why: str, advice: str, code: str = "LB043") -> Finding:
-    return Finding(code, f"{address} is advertised to no BGP peer: {why}", advice)
+    return Finding(code, f"{address} is advertised to no BGP peer: {why}", advice).about(address)

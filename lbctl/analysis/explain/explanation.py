@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from config import codes, node_addresses
+from config import codes
 from config.lb_class import serves
-from config.model import IPAddress, ServiceKey
+from config.model import ServiceKey
 from config.selectors import matches
 from config.text import join_limited
 from controller import observe
@@ -27,13 +27,13 @@ from lbctl.analysis.daemons import steering, writes
 from lbctl.analysis.daemons.causes import no_controller
 from lbctl.analysis.explain import service_causes
 from lbctl.analysis.explain.service_causes import Cause, Label, Subject
-from lbctl.analysis.findings import Finding, result_data
+from lbctl.analysis.findings import Finding, relayed, result_data
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import NO_PREDICTION, Prediction, compiled, lb_class
 from lbctl.analysis.planners.succession import Succession, succession_of
 from lbctl.analysis.services import endpoints
 from lbctl.analysis.services.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
-from lbctl.facts.model import Facts, labels_of, shown_addresses
+from lbctl.facts.model import Facts, labels_of, parse_ips, shown_addresses
 from metallb_py.kube import objects
 from metallb_py.status.controller import AllocationStatus
 from metallb_py.status.layer2 import ElectionStatus
@@ -132,7 +132,7 @@ def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> E
         unallocated = _without_address(key, address, facts, prediction)
         return with_causes(_with_spec(unallocated, view), (), facts)
     announcing_nodes = announcers(key, facts)
-    subject = Subject(key, view, _parsed(address.addresses), announcing_nodes)
+    subject = Subject(key, view, parse_ips(address.addresses), announcing_nodes)
     if not announcing_nodes and not announcing_nodes.known:
         elected = prediction.elected.get(ServiceKey(key))
         explanation = _unknown_announcers(key, address, announcing_nodes, facts, elected, speakers)
@@ -200,11 +200,6 @@ def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) 
         findings=tuple(fitted(finding, facts, view) for finding in dict.fromkeys(findings)),
         warnings=tuple(fitted(warning, facts, view) for warning in dict.fromkeys(warnings) if warning not in findings),
     )
-
-
-def _parsed(addresses: Iterable[str]) -> tuple[IPAddress, ...]:
-    """Return the IPs among a Service's addresses, which may also be host names."""
-    return tuple(node_addresses.read(("ExternalIP", address) for address in addresses))
 
 
 def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | None:
@@ -313,7 +308,7 @@ def _unknown_announcers(
 def _finding_for(reason: str, detail: str) -> Finding:
     """Return the finding for a Service that is not announced for this reason."""
     code = codes.of_reason(reason)
-    return Finding("LB044" if code is None else code.number, detail)
+    return relayed("LB044" if code is None else code.number, detail)
 
 
 def _expected(claim: objects.Condition | None, elected: Decision | None) -> str:
@@ -376,7 +371,7 @@ def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
         detail=address.detail,
         lead=sentence,
         chain=(Step("address", address.detail, address.by, restates_hop=True),) if address.by else (),
-        findings=() if code is None else (Finding(code.number, address.detail),),
+        findings=() if code is None else (relayed(code.number, address.detail),),
     )
 
 
@@ -457,19 +452,19 @@ def _with_address(
     if reason == "NO_MATCHING_ADVERTISEMENT" and facts.only_allocates:
         advice = "No speakers are installed, so another program must advertise the IP. Test that with `lbctl probe`."
         findings = []
-        warnings = [Finding("LB030", detail, advice)]
+        warnings = [relayed("LB030", detail, advice)]
     for why, text in address_warnings(key, facts, prediction).items():
         causes[text] = Label.WARNING
         code = codes.of_reason(why)
         if code is None:
             continue
         if why == Reason.EXTERNAL_IP_CONFLICT:
-            findings.append(Finding(code.number, text))
+            findings.append(relayed(code.number, text))
         else:
-            warnings.append(Finding(code.number, text))
+            warnings.append(relayed(code.number, text))
     address_code = codes.of_reason(address.reason)
     if address_code is not None:
-        findings.append(Finding(address_code.number, address.detail))
+        findings.append(relayed(address_code.number, address.detail))
     return Explanation(
         service=key,
         addresses=address.addresses,
@@ -563,7 +558,9 @@ def _chain(
 
 def _endpoint_steps(view: objects.Service, address: _Allocation, facts: Facts) -> Iterator[Step]:
     if facts.has_read("slices", view.key):
-        yield Step("endpoints", endpoints.summary(view, _parsed(address.addresses), facts), "EndpointSlice", restates_hop=True)
+        yield Step(
+            "endpoints", endpoints.summary(view, parse_ips(address.addresses), facts), "EndpointSlice", restates_hop=True
+        )
     if terminating := endpoints.terminating(view, facts):
         yield Step("terminating", f"still serving: {join_limited(terminating, 3)}", "EndpointSlice")
 

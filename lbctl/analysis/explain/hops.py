@@ -302,7 +302,7 @@ def _routers(explanation: Explanation, facts: Facts) -> Hop:
 def _proxy(explanation: Explanation, facts: Facts) -> Hop:
     key = explanation.service
     connections = facts.connections.get(key, ())
-    untried = "; ".join(reason.removeprefix(f"{key}: ") for reason in facts.untried.get(key, ()))
+    untried = "; ".join(facts.untried.get(key, ()))
     if lost := [entry for entry in connections if entry.attempt is Attempt.NO_RESULT]:
         text = f"a connection from node {lost[0].node} to {lost[0].port} timed out, but that node may be the cause"
         hint = "If clients time out too, check the NetworkPolicies, kube-proxy, the nodes' firewalls and the Pod network (CNI)."

@@ -38,9 +38,7 @@ def with_related(explanation: Explanation, facts: Facts, probed: Iterable[Cause]
         return explanation
     confirmed = []
     if explanation.announced_by:
-        prefix = f"{explanation.service}: "
-        confirmed = [(label, replace(finding, text=finding.text.removeprefix(prefix))) for label, finding in probed]
-    confirmed = [(label, _located(finding, explanation, facts)) for label, finding in confirmed]
+        confirmed = [(label, _located(finding, explanation, facts)) for label, finding in probed]
     explanation = with_causes(explanation, [*_related(explanation, facts), *confirmed], facts)
     return with_warnings(replace(explanation, chain=(*explanation.chain, *_hints(explanation, facts))), facts)
 

@@ -15,7 +15,7 @@ from config import codes
 from config.model import IPAddress
 from lbctl.analysis.bgp import aggregation, bgp_families, dead_routes
 from lbctl.analysis.daemons import writes
-from lbctl.analysis.findings import Finding
+from lbctl.analysis.findings import Finding, relayed
 from lbctl.analysis.nodes import interfaces, node_health, node_paths, return_path
 from lbctl.analysis.services import endpoints, pod_ports, reachability, sharing
 from lbctl.analysis.services.announcements import Announcers
@@ -89,12 +89,12 @@ def _not_answered(key: str, address: IPAddress, node: str, facts: Facts) -> Find
         number = "LB038"
     else:
         number = "LB044"
-    return Finding(number, f"{node} does not answer for {address}: {no_interface or report.detail}")
+    return Finding(number, f"{node} does not answer for {address}: {no_interface or report.detail}").about(address)
 
 
 def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:
     if text := writes.of_service(subject.key, facts):
-        yield Label.CAUSE, Finding("LB024", text)
+        yield Label.CAUSE, relayed("LB024", text)
 
 
 def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:

@@ -71,7 +71,8 @@ def obstacle(node: str, address: str, facts: Facts) -> Finding | None:
     used = in_subnet(announcing_on, address) or announcing_on
     live = {name: link for name, link in used.items() if link.carrier}
     if used and not live:
-        return Finding("LB073", f"{address} is announced on {', '.join(used)} of node {node}, which has no carrier")
+        text = f"{address} is announced on {', '.join(used)} of node {node}, which has no carrier"
+        return Finding("LB073", text).about(address)
     return drops(node, address, live, facts) or _drops_routed_clients(node, address, live, facts)
 
 
@@ -89,7 +90,7 @@ def drops(node: str, address: str, used: Interfaces, facts: Facts, *, from_subne
             example = min(used).replace(".", "/")  # That is how sysctl writes the dot in a VLAN's name.
             sysctl = f"net.ipv4.conf.{example}.forwarding"
         text = f"the kernel of node {node} does not forward packets for {address} to Pods: {sysctl} is 0"
-        return Finding("LB089", text).seen_at(node, sysctl)
+        return Finding("LB089", text).about(address).seen_at(node, sysctl)
     if version != 4:
         return None  # IPv6 has no rp_filter.
     on_link = from_subnet or bool(in_subnet(of_node(node, facts), address))
@@ -98,7 +99,7 @@ def drops(node: str, address: str, used: Interfaces, facts: Facts, *, from_subne
         return None
     where = ", ".join(f"{name} (rp_filter={link.rp_filter})" for name, link in used.items())
     cause = f"node {node} answers ARP on {where}, but its route to that subnet uses another interface"
-    return Finding("LB074", f"packets to {address} are dropped: {cause}")
+    return Finding("LB074", f"packets to {address} are dropped: {cause}").about(address)
 
 
 def _filters(link: InterfaceStatus, address: str, *, on_link: bool) -> bool:
@@ -129,7 +130,7 @@ def _drops_routed_clients(node: str, address: str, used: Interfaces, facts: Fact
         f"{name} of node {node} has rp_filter=1, "
         f"so it drops packets to {address} from clients that the node reaches by its default route on {default[0]}",
         f"If there are such clients, route their subnets through {name}, or set rp_filter=2 on it.",
-    )
+    ).about(address)
 
 
 def _contains(subnets: Iterable[str], address: str) -> bool:

@@ -123,7 +123,7 @@ def gaps(
         for address, ports in unserved.items():
             if ports and not _serving(service, facts, address.version, node):
                 where = f" on {node}" if _serving(service, facts, address.version) else ""
-                yield Finding("LB069", f"{address} has no ready IPv{address.version} endpoint{where}"), True
+                yield Finding("LB069", f"{address} has no ready IPv{address.version} endpoint{where}").about(address), True
                 continue
             for port in ports:
                 in_all_families = all(port in family_ports for family_ports in unserved.values())

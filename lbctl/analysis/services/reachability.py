@@ -10,7 +10,7 @@ from typing import Final
 from config.model import InterfaceName, IPAddress
 from config.networks import Network, Networks
 from controller.node_networks import node_view, state_view
-from lbctl.analysis.findings import Finding
+from lbctl.analysis.findings import Finding, relayed
 from lbctl.analysis.services.announcements import Announcers
 from lbctl.facts.model import Facts
 from metallb_py.status.host import InterfaceStatus
@@ -25,7 +25,7 @@ def bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
         for binding in status.bound_ips or ():
             if binding.service == key:
                 cause = f"{binding.address} is configured on {binding.interface}"
-                yield Finding("LB091", f"{cause} of node {node}").seen_at(node, cause)
+                yield Finding("LB091", f"{cause} of node {node}").about(binding.address).seen_at(node, cause)
 
 
 def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts: Facts) -> Iterator[tuple[Finding, bool]]:
@@ -36,14 +36,14 @@ def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts:
             events = [event for event in facts.about(key).events if event.reason == "addressConflict"]
             if events:
                 latest = events[-1]
-                yield Finding("LB020", f"at {latest.at}, {latest.note}"), False
+                yield relayed("LB020", f"at {latest.at}, {latest.note}"), False
             continue
         for address in addresses:
             for claim in plan.conflicts.get(address, ()):
                 if claim.foreign:
                     text = f"a foreign host with MAC {claim.mac} claimed {address} on {claim.interface} of node {node}"
                     ongoing = claim.seconds_ago <= CONFLICT_RECENT_S and address not in facts.uncontested
-                    yield Finding("LB020", f"{text}, {claim.seconds_ago:.0f} s ago"), ongoing
+                    yield Finding("LB020", f"{text}, {claim.seconds_ago:.0f} s ago").about(address), ongoing
 
 
 def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
@@ -69,7 +69,8 @@ def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Annou
             if inside or not announcing.routers:
                 where = f" on {', '.join(sorted(named))}" if named else ""
                 hint = f", unlike {min(inside)}" if inside else ""
-                yield Finding("LB068", f"{node} announces {address}, but has no address in its subnet{where}{hint}")
+                text = f"{node} announces {address}, but has no address in its subnet{where}{hint}"
+                yield Finding("LB068", text).about(address)
 
 
 def nodes_in_subnet(address: IPAddress, known: Mapping[str, Networks]) -> set[str]:
@@ -88,9 +89,8 @@ def routed_in_subnet(addresses: Collection[IPAddress], announcing: Announcers, f
     for address in addresses:
         subnet = next((candidate for candidate in subnets(facts) if address in candidate), None)
         if subnet is not None and address not in node_ips(facts):
-            yield Finding(
-                "LB047", f"{address} is advertised only over BGP, so hosts in its own subnet {subnet} cannot reach it"
-            )
+            text = f"{address} is advertised only over BGP, so hosts in its own subnet {subnet} cannot reach it"
+            yield Finding("LB047", text).about(address)
 
 
 @lru_cache(maxsize=2)

@@ -37,4 +37,4 @@ def splits(service: Service, facts: Facts) -> Iterator[Finding]:
             ours = announcers(service.key, facts).layer2
             theirs = announcers(sharer, facts).layer2
             if ours and theirs and set(ours).isdisjoint(theirs):
-                yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {sharer} shares")
+                yield Finding("LB150", f"{ours[0]} and {theirs[0]} both answer for {ip}, which {sharer} shares").about(ip)
