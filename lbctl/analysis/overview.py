@@ -16,9 +16,9 @@ from lbctl.analysis.addresses.pools import PoolUsage, all_known, pools
 from lbctl.analysis.bgp import peers
 from lbctl.analysis.daemons import causes
 from lbctl.analysis.doctor.checks import installation_findings
-from lbctl.analysis.explain.explanation import Explanation, explain
+from lbctl.analysis.explain.explanation import Explanation, explain_each
 from lbctl.analysis.findings import Finding, by_severity
-from lbctl.analysis.planners.prediction import lb_class, predict
+from lbctl.analysis.planners.prediction import lb_class
 from lbctl.analysis.repeats import merged_by_severity
 from lbctl.facts.model import Facts
 from metallb_py.status.controller import ControllerStatus
@@ -79,13 +79,7 @@ class Overview:
 
 def explanations(facts: Facts) -> list[Explanation]:
     """Return the explanation of every Service that this installation serves."""
-    prediction = predict(facts)
-    explained = []
-    for key in _served_services(facts):
-        explanation = explain(key, facts, prediction)
-        if explanation is not None:
-            explained.append(_excused(explanation, facts))
-    return explained
+    return [_excused(explanation, facts) for explanation in explain_each(_served_services(facts), facts)]
 
 
 def _excused(explanation: Explanation, facts: Facts) -> Explanation:

@@ -13,12 +13,11 @@ from config import codes
 from config.text import join_limited
 from config.values import parse_address
 from lbctl import network_probes, subjects
-from lbctl.analysis.explain.explanation import Explanation, explain
+from lbctl.analysis.explain.explanation import Explanation, explain, explain_each
 from lbctl.analysis.explain.hops import follow
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import key_mismatches, stale_caches
-from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import path as request_path
 from lbctl.analysis.services import reachability
@@ -56,7 +55,7 @@ def namespace_of(options: argparse.Namespace) -> str | None:
 def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequence[Cause] = ()) -> int:
     """Print the explanation; return the exit status: 0 announced, 1 no IP, not announced or unreachable, 2 unknown."""
     key = service_key(service, namespace)
-    explanation = explain(key, facts, predict(facts))
+    explanation = explain(key, facts)
     if explanation is None:
         unread = not facts.has_read("services", key) and all(status.plan is None for status in facts.statuses)
         kind = "Service" if facts.has_read("services", key) else "LoadBalancer Service"
@@ -238,13 +237,8 @@ class _Inquiry:
         return []
 
     def _explained(self, facts: Facts, keys: Sequence[str]) -> list[Explanation]:
-        prediction = predict(facts)
-        explained = []
-        for key in keys:
-            explanation = explain(key, facts, prediction)
-            if explanation is not None:
-                explained.append(with_related(explanation, facts, self._probed.get(key, ())))
-        return explained
+        explained = explain_each(keys, facts)
+        return [with_related(explanation, facts, self._probed.get(explanation.service, ())) for explanation in explained]
 
     def _show_request(self, facts: Facts, survey: Survey) -> int:
         """Print the path of a request. The JSON of a backend has the keys of any Service too."""

@@ -17,10 +17,9 @@ from config.model import IPAddress
 from config.text import LINE_MAX, TextError, join_limited
 from config.values import parse_address
 from lbctl import subjects
-from lbctl.analysis.explain.explanation import explain
+from lbctl.analysis.explain.explanation import explain, explain_each
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.findings import result_data
-from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.repeats import restated
 from lbctl.client_probe import request_probe
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
@@ -296,7 +295,7 @@ def _read(options: argparse.Namespace, lookup: Lookup, read: Callable[..., Facts
 def _of_service(options: argparse.Namespace, facts: Facts) -> list[Target] | Verdict:
     """Return a target for each IP of the Service, or why it has none."""
     key = service_key(options.service, options.namespace or "default")
-    explanation = explain(key, facts, predict(facts))
+    explanation = explain(key, facts)
     if explanation is None and facts.has_read("services", key):
         return Verdict("FAIL", f"Service {key} not found; check the namespace (-n)")
     if explanation is None:
@@ -309,12 +308,8 @@ def _of_service(options: argparse.Namespace, facts: Facts) -> list[Target] | Ver
 
 
 def _of_address(address: IPAddress, facts: Facts) -> Target:
-    explanations = []
-    for key in look_up(address, facts).services:
-        explanation = explain(key, facts, predict(facts))
-        if explanation is not None:
-            explanations.append(with_related(explanation, facts))
-    return target(address, explanations, facts)
+    explanations = explain_each(look_up(address, facts).services, facts)
+    return target(address, [with_related(explanation, facts) for explanation in explanations], facts)
 
 
 def _steps(seen: Observation, expected: Target) -> Iterator[tuple[str, str]]:

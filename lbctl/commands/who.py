@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import argparse
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from config.model import IPAddress
 from config.text import TextError
 from config.values import parse_address
-from lbctl.analysis.explain.explanation import explain
-from lbctl.analysis.planners.prediction import compiled, predict
+from lbctl.analysis.explain.explanation import explain_each
+from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services.sharing import services_by_address
 from lbctl.facts import collect
 from lbctl.facts.model import Facts
@@ -41,9 +41,7 @@ def look_up(address: IPAddress, facts: Facts) -> AddressUsage:
     services = _services_with(address, facts)
     known = bool(services or node) or facts.services is not None or plan is not None
 
-    prediction = predict(facts)
-    explanations = (explain(key, facts, prediction) for key in services)
-    sentences = [explanation.sentence for explanation in explanations if explanation is not None]
+    sentences = [explanation.sentence for explanation in explain_each(services, facts)]
     if node is not None:
         sentences.append(f"{address} is an IP of node {node}.")
     sentences += (f"{address} is retained for the deleted Service {key}." for key in kept_for)
@@ -77,7 +75,7 @@ def render(facts: Facts, address: IPAddress, output: str) -> int:
     """Print the result; return the exit status: 0 the IP is in use, 1 it is not, 2 unknown."""
     usage = look_up(address, facts)
     if output in {"json", "yaml"}:
-        print(format_data({name: getattr(usage, name) for name in AddressUsage.__slots__}, output))
+        print(format_data(asdict(usage), output))
     else:
         for sentence in usage.sentences:
             print(format_message(sentence))

@@ -29,7 +29,7 @@ from lbctl.analysis.explain import service_causes
 from lbctl.analysis.explain.service_causes import Cause, Label, Subject
 from lbctl.analysis.findings import Finding, relayed, result_data
 from lbctl.analysis.nodes import node_health
-from lbctl.analysis.planners.prediction import NO_PREDICTION, Prediction, compiled, lb_class
+from lbctl.analysis.planners.prediction import compiled, lb_class, predict
 from lbctl.analysis.planners.succession import Succession, succession_of
 from lbctl.analysis.services import endpoints
 from lbctl.analysis.services.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
@@ -41,6 +41,8 @@ from speaker.decide.plan import Decision
 from speaker.inputs.stores import POOL_ANNOTATIONS
 
 SHARES: Final = "direct server return"
+_ROUTINE: Final = frozenset({Reason.ASSIGNED, Reason.HOLDS_ADDRESS, Reason.HOLDS_FROM_BROKEN_POOL})
+"""The controller's reasons whose message adds nothing to the IPs, the pool and the findings."""
 _SOURCE_PORT: Final = re.compile(r":\d+(?=->)")
 """In Go's network errors, such as that of a failed pull. It differs in each attempt."""
 
@@ -82,6 +84,8 @@ class Explanation:
     broken: bool = False
     """Whether one of its IPs fails for clients, even if the Service is announced."""
     succession: Succession | None = None
+    ip_remark: str = ""
+    """Why it has its IPs, unless that is routine."""
     causes: Mapping[str, Label] = field(default_factory=dict)
     """The rest of `sentence`: each problem's message, with how it bears on the Service."""
 
@@ -94,7 +98,7 @@ class Explanation:
     def as_data(self) -> dict[str, object]:
         """Return the explanation for JSON and YAML output."""
         data = result_data(self)
-        del data["lead"], data["succession"], data["causes"]
+        del data["lead"], data["succession"], data["ip_remark"], data["causes"]
         chain = [{"what": step.what, "fact": step.fact, "by": step.by} for step in self.chain]
         return data | {"sentence": self.sentence, "chain": chain}
 
@@ -114,41 +118,47 @@ class _Allocation:
     detail: str = ""
     by: str = ""
 
+    def explained(self, key: str, reason: str, detail: str, lead: str) -> Explanation:
+        """Return an explanation with these IPs, and without an announcer."""
+        remark = "" if self.reason in _ROUTINE else self.detail
+        return Explanation(key, self.addresses, self.pool, None, reason, detail, lead, ip_remark=remark)
 
-def explain(key: str, facts: Facts, prediction: Prediction = NO_PREDICTION) -> Explanation | None:
+
+def explain(key: str, facts: Facts) -> Explanation | None:
     """Return the explanation of a Service; None if it is unknown."""
     view = facts.service(key)
     report = facts.allocation(key)
     speakers = facts.elections(key)
     if view is None and report is None and not speakers:
         return None
-    if view is not None:
-        unmanaged = _unmanaged(key, view, facts)
-        if unmanaged is not None:
-            return with_causes(_with_spec(unmanaged, view), (), facts)
+    if view is not None and (unmanaged := _unmanaged(key, view, facts)):
+        return unmanaged
     any_speaker = next(iter(speakers.values()), None)
     address = _address(view, report, any_speaker)
     if not address.addresses:
-        unallocated = _without_address(key, address, facts, prediction)
-        return with_causes(_with_spec(unallocated, view), (), facts)
+        address = _why_no_address(key, address, facts)
+        return _unannounced(key, address, f"{key} has no external IP: {address.detail}.", facts)
     announcing_nodes = announcers(key, facts)
     subject = Subject(key, view, parse_ips(address.addresses), announcing_nodes)
     if not announcing_nodes and not announcing_nodes.known:
-        elected = prediction.elected.get(ServiceKey(key))
-        explanation = _unknown_announcers(key, address, announcing_nodes, facts, elected, speakers)
-        return with_causes(explanation, service_causes.find(subject, facts), facts)
-    reason, detail = _reason(key, announcing_nodes, prediction, speakers)
-    if not announcing_nodes:
-        reason, detail = _why_unannounced(key, announcing_nodes, reason, detail, facts)
-    explanation = _with_address(subject, address, reason, detail, facts, prediction)
+        explanation = _unknown_announcers(key, address, announcing_nodes, facts)
+    else:
+        explanation = _with_address(subject, address, facts)
+    explanation = replace(explanation, chain=_chain(key, view, address, announcing_nodes, facts))
     return with_causes(explanation, service_causes.find(subject, facts), facts)
 
 
-def address_warnings(key: str, facts: Facts, prediction: Prediction) -> Mapping[str, str]:
+def explain_each(keys: Iterable[str], facts: Facts) -> list[Explanation]:
+    """Return the explanations of those Services that are known."""
+    explanations = (explain(key, facts) for key in keys)
+    return [explanation for explanation in explanations if explanation is not None]
+
+
+def address_warnings(key: str, facts: Facts) -> Mapping[str, str]:
     """Return the controller's warnings about a Service's IPs by reason: from its /status, or else as predicted."""
     if report := facts.allocation(key):
         return report.warnings
-    planned = prediction.allocated.get(ServiceKey(key))
+    planned = predict(facts).allocated.get(ServiceKey(key))
     if planned is None or not facts.has_all_config:
         return {}
     return {reason.value: text for reason, text in planned.warnings}
@@ -216,7 +226,7 @@ def _unmanaged(key: str, view: objects.Service, facts: Facts) -> Explanation | N
     else:
         return None
     address = _Allocation(shown_addresses(view), None, reason, detail, by="Service")
-    return _unannounced(key, address, f"{key} is not managed by this installation: {detail}.")
+    return _unannounced(key, address, f"{key} is not managed by this installation: {detail}.", facts)
 
 
 def _address(view: objects.Service | None, report: AllocationStatus | None, speaker: ElectionStatus | None) -> _Allocation:
@@ -259,14 +269,7 @@ def _announced_condition(key: str, announcing_nodes: Announcers, facts: Facts) -
     return announced
 
 
-def _unknown_announcers(
-    key: str,
-    address: _Allocation,
-    announcing_nodes: Announcers,
-    facts: Facts,
-    elected: Decision | None,
-    speakers: Mapping[str, ElectionStatus],
-) -> Explanation:
+def _unknown_announcers(key: str, address: _Allocation, announcing_nodes: Announcers, facts: Facts) -> Explanation:
     """Explain a Service whose announcers are unknown. The controller's condition may still say whether there are any."""
     claim = _announced_condition(key, announcing_nodes, facts)
     held = _ip_summary(key, address)
@@ -283,22 +286,15 @@ def _unknown_announcers(
         sentence = f"{held}; {detail}."
     else:
         reason = "NO_SPEAKER"
-        detail = _expected(claim, elected)
+        detail = _expected(claim, predict(facts).elected.get(ServiceKey(key)))
         sentence = f"{held}; {detail}."
-        if speakers:
+        if speakers := facts.elections(key):
             node = min(speakers)
             sentence += f" {node} does not announce it: {speakers[node].detail}."
     announced = claim is not None and claim.status == "True"
-    return Explanation(
-        service=key,
-        addresses=address.addresses,
-        pool=address.pool,
-        announced_by=None,
-        reason=reason,
-        detail=detail,
-        lead=sentence,
+    return replace(
+        address.explained(key, reason, detail, sentence),
         routers=unverified_routers if announced else {},
-        chain=_chain(key, facts.service(key), address, announcing_nodes, facts),
         findings=findings,
         certain=claim is not None,
         announced=announced,
@@ -331,12 +327,7 @@ def _ip_summary(key: str, address: _Allocation) -> str:
     return summary
 
 
-def _without_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> Explanation:
-    address = _why_no_address(key, address, facts, prediction)
-    return _unannounced(key, address, f"{key} has no external IP: {address.detail}.")
-
-
-def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Prediction) -> _Allocation:
+def _why_no_address(key: str, address: _Allocation, facts: Facts) -> _Allocation:
     """Return an allocation without IPs, with the best reason that the facts give for that."""
     report = facts.allocation(key)
     if report is not None and report.addresses:
@@ -353,36 +344,29 @@ def _why_no_address(key: str, address: _Allocation, facts: Facts, prediction: Pr
     controller_ready = any(pod.ready for pod in facts.daemons_of("controller"))
     if facts.daemons is not None and not controller_ready:
         return replace(address, reason="NO_CONTROLLER", detail=no_controller(facts), by="Pods")
-    planned = prediction.allocated.get(ServiceKey(key))
+    planned = predict(facts).allocated.get(ServiceKey(key))
     if facts.has_all_config and planned is not None and planned.outcome is Outcome.REFUSED:
         return replace(address, reason=planned.reason.value, detail=planned.detail, by="computed by lbctl")
     return replace(address, reason="UNDECIDED", detail="the controller has not allocated one yet")
 
 
-def _unannounced(key: str, address: _Allocation, sentence: str) -> Explanation:
+def _unannounced(key: str, address: _Allocation, sentence: str, facts: Facts) -> Explanation:
     """Return the explanation of a Service that no node should announce."""
     code = codes.of_reason(address.reason)
-    return Explanation(
-        service=key,
-        addresses=address.addresses,
-        pool=address.pool,
-        announced_by=None,
-        reason=address.reason,
-        detail=address.detail,
-        lead=sentence,
-        chain=(Step("address", address.detail, address.by, restates_hop=True),) if address.by else (),
-        findings=() if code is None else (relayed(code.number, address.detail),),
-    )
+    findings = () if code is None else (relayed(code.number, address.detail),)
+    steps = [Step("address", address.detail, address.by, restates_hop=True)] if address.by else []
+    steps += _spec_steps(facts.service(key))
+    explanation = address.explained(key, address.reason, address.detail, sentence)
+    return with_causes(replace(explanation, chain=tuple(steps), findings=findings), (), facts)
 
 
-def _reason(
-    key: str, announcing_nodes: Announcers, prediction: Prediction, speakers: Mapping[str, ElectionStatus]
-) -> tuple[str, str]:
+def _reason(key: str, announcing_nodes: Announcers, facts: Facts) -> tuple[str, str]:
     """Return why a Service is or is not announced: from a speaker if possible, else from a simulated election."""
+    speakers = facts.elections(key)
     for node in announcing_nodes.layer2:
         if node in speakers:
             return speakers[node].reason, speakers[node].detail
-    predicted = prediction.elected.get(ServiceKey(key))
+    predicted = predict(facts).elected.get(ServiceKey(key))
     if announcing_nodes.layer2:
         node = announcing_nodes.layer2[0]
         if predicted is not None and predicted.winner == node:
@@ -418,11 +402,10 @@ def _by_bgp(announcing_nodes: Announcers) -> str:
     return "; ".join(f"advertised to {peer} by {' and '.join(nodes)}" for peer, nodes in announcing_nodes.routers.items())
 
 
-def _with_address(
-    subject: Subject, address: _Allocation, reason: str, detail: str, facts: Facts, prediction: Prediction
-) -> Explanation:
+def _with_address(subject: Subject, address: _Allocation, facts: Facts) -> Explanation:
     key = subject.key
     announcing_nodes = subject.announcers
+    reason, detail = _reason(key, announcing_nodes, facts)
     names = " and ".join(announcing_nodes.layer2)
     findings: list[Finding] = []
     if len(announcing_nodes.layer2) > 1:
@@ -434,13 +417,14 @@ def _with_address(
         announced = "announced over BGP"
     else:
         announced = "but is not announced"
+        reason, detail = _why_unannounced(key, announcing_nodes, reason, detail, facts)
         findings = _unannounced_findings(subject, reason, detail, facts)
         detail = "; ".join(finding.text for finding in findings)
     if missing := service_causes.unannounced(subject, facts):
         announced += f" except for {' and '.join(map(str, missing))}"
     succession = None
     if announcing_nodes.layer2:
-        predicted = prediction.elected.get(ServiceKey(key))
+        predicted = predict(facts).elected.get(ServiceKey(key))
         succession = succession_of(announcing_nodes.layer2[0], facts.elections(key), predicted)
     is_plain = succession is not None and len(announcing_nodes.layer2) == 1 and not missing
     why_announced = succession if is_plain else f": {detail}"
@@ -453,7 +437,7 @@ def _with_address(
         advice = "No speakers are installed, so another program must advertise the IP. Test that with `lbctl probe`."
         findings = []
         warnings = [relayed("LB030", detail, advice)]
-    for why, text in address_warnings(key, facts, prediction).items():
+    for why, text in address_warnings(key, facts).items():
         causes[text] = Label.WARNING
         code = codes.of_reason(why)
         if code is None:
@@ -465,16 +449,10 @@ def _with_address(
     address_code = codes.of_reason(address.reason)
     if address_code is not None:
         findings.append(relayed(address_code.number, address.detail))
-    return Explanation(
-        service=key,
-        addresses=address.addresses,
-        pool=address.pool,
+    return replace(
+        address.explained(key, reason, detail, lead),
         announced_by=announcing_nodes.layer2[0] if announcing_nodes.layer2 else None,
-        reason=reason,
-        detail=detail,
-        lead=lead,
         routers=announcing_nodes.routers,
-        chain=_chain(key, subject.view, address, announcing_nodes, facts),
         findings=tuple(findings),
         announced=bool(announcing_nodes),
         warnings=tuple(warnings),
@@ -523,10 +501,6 @@ def _preference_steps(view: objects.Service, nodes: Sequence[str], facts: Facts)
             if weights:
                 fact = f"{advertisement.name} prefers {node}, with a weight of {sum(weights)}"
                 yield Step("preferred", fact, "L2Advertisement")
-
-
-def _with_spec(explanation: Explanation, view: objects.Service | None) -> Explanation:
-    return replace(explanation, chain=(*explanation.chain, *_spec_steps(view)))
 
 
 def _chain(

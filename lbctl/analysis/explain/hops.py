@@ -24,7 +24,7 @@ from lbctl.analysis.planners.succession import Succession
 from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
-from lbctl.facts.model import Attempt, Facts
+from lbctl.facts.model import Attempt, Facts, parse_ips
 from lbctl.output import not_checked
 from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Service, ServicePort
@@ -226,10 +226,6 @@ def _with_findings(hop: Hop, findings: Sequence[Finding], explanation: Explanati
     return replace(hop, state=state, text=text, test=test, hint="", findings=tuple(findings))
 
 
-def _step_text(explanation: Explanation, what: str) -> str:
-    return next((step.fact for step in explanation.chain if step.what == what), "")
-
-
 def _read_more(kinds: str) -> str:
     return f"use a kubeconfig that may list {kinds}"
 
@@ -244,10 +240,8 @@ def _ip(explanation: Explanation) -> Hop:
     text = " and ".join(explanation.addresses)
     if explanation.pool:
         text += f" from pool {explanation.pool}"
-    said = _step_text(explanation, "address")
-    is_routine = said.startswith(("the Service has ", "assigned ")) and ";" not in said
-    if said and not is_routine:
-        text = said if explanation.addresses[0] in said else f"{text}: {said}"
+    if remark := explanation.ip_remark:
+        text = remark if explanation.addresses[0] in remark else f"{text}: {remark}"
     return Hop(IP, State.OK, text)
 
 
@@ -328,7 +322,7 @@ def _proxy(explanation: Explanation, facts: Facts) -> Hop:
 def _endpoints(explanation: Explanation, view: Service | None, facts: Facts) -> Hop:
     if view is None or not facts.has_read("slices", view.key):
         return Hop(ENDPOINTS, State.NOT_TESTED, "they could not be read", _read_more("EndpointSlices"))
-    text = _step_text(explanation, "endpoints")
+    text = endpoints.summary(view, parse_ips(explanation.addresses), facts)
     ready = endpoints.ready_count(view.key, facts)
     state = State.OK if ready or endpoints.is_served(view, facts) else State.FAIL
     return Hop(ENDPOINTS, state, text, data={"ready": ready})

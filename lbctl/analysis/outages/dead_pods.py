@@ -13,6 +13,7 @@ the first mechanism, so the cause has that text, and the time that fast failover
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from ipaddress import ip_address
@@ -70,7 +71,7 @@ class DeadPods:
             why_skipped = "it has an SCTP port"
         runs_metallb = self._features.no_avoidance is WAITS
         if why_skipped and not runs_metallb:
-            return self._causes(key, Weakness(self._with_service_name(key, why_skipped), _USE_LOCAL))
+            return self._causes(key, self._skipped(key, why_skipped, _USE_LOCAL))
         return self._causes(key, self._features.no_avoidance)
 
     def by_cluster_ip(self, key: ServiceKey) -> list[Cause]:
@@ -105,13 +106,13 @@ class DeadPods:
         outage, why_slow = self._outage_without_redirect(key)
         if why_slow is not None and why_slow not in weaknesses:
             first = weaknesses[0]
-            weaknesses[0] = Weakness(f"{first.because}, and {why_slow.because}", first.remedy or why_slow.remedy)
+            weaknesses[0] = Weakness(f"{first.text}, and {why_slow}", first.remedy or why_slow.remedy, service=first.service)
         return [weakness.costs(outage) for weakness in weaknesses]
 
     def _outage_without_redirect(self, key: ServiceKey) -> tuple[limits.Outage, Weakness | None]:
         """Return how long the Pods stay ready endpoints, and why fast failover does not shorten that, if it does not."""
         if self._site.services[key].spec.publish_not_ready_addresses:
-            return limits.UNTIL_REPAIR, Weakness(f"{self._name(key)} has publishNotReadyAddresses", _UNPUBLISH)
+            return limits.UNTIL_REPAIR, Weakness("has publishNotReadyAddresses", _UNPUBLISH, service=self._name(key))
         if self._api_loss is not None:
             return limits.UNTIL_REPAIR, self._api_loss
         if self._node in self._site.api_servers:
@@ -139,7 +140,7 @@ class DeadPods:
                 return Weakness(f"the Pods of {self._name(key)} could not be read, and may have state")
             if lost_pods.pod_objection(candidate, pod):
                 state = "is a StatefulSet" if lost_pods.in_stateful_set(pod) else "has a volume claim"
-                return Weakness(f"{self._name(key)} {state}", _OPT_IN)
+                return Weakness(state, _OPT_IN, service=self._name(key))
         return None
 
     def _why_no_pod_redirect(
@@ -156,15 +157,16 @@ class DeadPods:
             # Opting in gets a StatefulSet's Pods marked, but never redirected. Marks wait for the control plane.
             is_stateful_set = any(lost_pods.in_stateful_set(pod) for pod in pods.values() if pod is not None)
             opting_in_is_useless = is_stateful_set and self._node in self._site.api_servers
-            return Weakness(why_not_marked.because, _RETRY) if opting_in_is_useless else why_not_marked
+            return dataclasses.replace(why_not_marked, remedy=_RETRY) if opting_in_is_useless else why_not_marked
         service = self._site.services[key]
         if service.is_headless:
-            return Weakness(f"{self._name(key)} is headless", _RETRY)
+            return Weakness("is headless", _RETRY, service=self._name(key))
         if is_unrecognized(self._site.services[controller], self._site.services.values()):
-            return Weakness(f"{self._name(controller)} is not known to be an ingress controller (LB099)", CODES["LB099"].remedy)
+            text = "is not known to be an ingress controller (LB099)"
+            return Weakness(text, CODES["LB099"].remedy, service=self._name(controller))
         for name in pods:
             if why_skipped := redirects.skipped.get(f"{service.metadata.namespace}/{name}"):
-                return Weakness(self._with_service_name(key, why_skipped), _RETRY)
+                return self._skipped(key, why_skipped, _RETRY)
         return Weakness(f"traffic steering does not redirect from {self._name(controller)} to {self._name(key)}", _RETRY)
 
     def _frontends(self, key: ServiceKey, port_name: str) -> Iterator[Frontend]:
@@ -206,7 +208,7 @@ class DeadPods:
     def _name(self, key: ServiceKey) -> str:
         return self._site.services[key].metadata.name
 
-    def _with_service_name(self, key: ServiceKey, reason: str) -> str:
+    def _skipped(self, key: ServiceKey, reason: str, remedy: str) -> Weakness:
         """Turn a speaker's reason such as "it has sessionAffinity" into "web has sessionAffinity"."""
         first_word, _, rest = reason.partition(" ")
-        return f"{self._name(key)} {rest}" if first_word == "it" else reason
+        return Weakness(rest, remedy, service=self._name(key)) if first_word == "it" else Weakness(reason, remedy)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from config.model import NodeName, ServiceKey
 from config.text import join_limited
 from lbctl.analysis.outages.last_pods import LastPods
-from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause, Outage
+from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause, Outage, Weakness
 from lbctl.analysis.outages.node_loss import NodeLoss
 from lbctl.analysis.outages.routes import RoutePath, route_paths
 from lbctl.analysis.outages.site import Site
@@ -128,12 +128,19 @@ class Row:
         return self.switched.loss.outage < self.loss.outage
 
     @property
-    def because(self) -> str:
+    def why(self) -> Weakness:
         """The cause of the outage, and what is unknown. Where a switch from MetalLB gains nothing, it is what would remain."""
         if self.switched is not None and self.switched.loss.outage == self.loss.outage and self.switched.because:
-            return self.switched.because
-        unknown = (cause.because for cause in self.loss.causes if cause.outage == UNKNOWN)
-        return "; ".join(dict.fromkeys((self.loss.weakest_link.because, *unknown)))
+            return self.switched.why
+        first = self.loss.weakest_link
+        unknown = dict.fromkeys(cause.because for cause in self.loss.causes if cause.outage == UNKNOWN)
+        unknown.pop(first.because, None)
+        return Weakness("; ".join((first.text, *unknown)), service=first.service)
+
+    @property
+    def because(self) -> str:
+        """The same as text."""
+        return str(self.why)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ class Group:
     def because(self) -> str:
         """The cause that the rows share."""
         first, *others = dict.fromkeys(row.because for row in self.part.rows)
-        return f"behind each is a Service that {_predicate(first)}" if others else first
+        return f"behind each is a Service that {self.part.rows[0].why.text}" if others else first
 
     @property
     def worst_nodes(self) -> str:
@@ -41,13 +41,8 @@ def groups(forecast: Forecast) -> list[Group]:
     for row in forecast.by_harm:
         switched = None if row.switched is None else row.switched.loss.outage
         takeover = row.loss.takeover if len(forecast.nodes) == 1 else ""
-        folded[row.loss.outage, switched, takeover, _predicate(row.because)].append(row)
+        folded[row.loss.outage, switched, takeover, row.why.text].append(row)
     return [
         Group(outage, switched, takeover, Forecast(forecast.nodes, tuple(rows), ()))
         for (outage, switched, takeover, _), rows in folded.items()
     ]
-
-
-def _predicate(because: str) -> str:
-    """Return a cause without its first word. One that concerns a Service starts with that Service's name."""
-    return because.partition(" ")[2]

@@ -7,6 +7,7 @@ replacement can start. More replicas are advised only for a Deployment without a
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -90,7 +91,7 @@ class LastPods:
 
     def cause(self, name: str, pods: Sequence[objects.Pod | None], lost: str, api_loss: Weakness | None) -> Cause:
         """Return the cause for the Service `name`, all of whose `pods` are on the node `lost`. None is an unread Pod."""
-        count = f"{name} has one Pod" if len(pods) == 1 else f"{name} has all its Pods on one node"
+        count = "has one Pod" if len(pods) == 1 else "has all its Pods on one node"
         causes = []
         for view in pods:
             if view is None:
@@ -98,7 +99,7 @@ class LastPods:
             else:
                 pod = msgspec.convert(view, Pod, from_attributes=True)
                 causes.append(self._of_pod(pod, count, len(pods), lost, api_loss))
-        return min(causes, key=lambda cause: cause.outage)
+        return replace(min(causes, key=lambda cause: cause.outage), service=name)
 
     def _of_pod(self, pod: Pod, count: str, ready: int, lost: str, api_loss: Weakness | None) -> Cause:
         kind, name = _owner(pod)
@@ -109,18 +110,18 @@ class LastPods:
         obstacle = _eviction_obstacle(pod, kind) or _placement_obstacle(pod, deployment, candidates)
         on_replicas = _OWN_REPLICAS if kind == "StatefulSet" else _NO_REPLICAS  # Those of a StatefulSet share no volume.
         if storage is not None and storage is not _SHARED:
-            because = f"{count}, and {storage.because}"
+            because = f"{count}, and {storage}"
             return Cause(limits.UNTIL_REPAIR, because, f"{on_replicas} {storage.remedy}", workload, unchecked=storage.unchecked)
         if obstacle is not None:
             remedy = obstacle.remedy if storage is None and kind != "StatefulSet" else f"{on_replicas} {obstacle.remedy}"
-            return Cause(limits.UNTIL_REPAIR, f"{count}, {obstacle.because}", remedy, workload)
-        because = count if storage is None else f"{count}, and {storage.because}"
+            return Cause(limits.UNTIL_REPAIR, f"{count}, {obstacle}", remedy, workload)
+        because = count if storage is None else f"{count}, and {storage}"
         remedy = _stateless_remedy(deployment, ready) if storage is None else storage.remedy
         if api_loss is None:
             return Cause(limits.MINUTES, because, remedy, workload, unchecked=_NO_ROOM)
         if remedy in {_SOONER, _ONE_COPY}:
             remedy = "Move the Pod to another node, or run the control plane on three nodes."
-        return Cause(limits.UNTIL_REPAIR, f"{because}, and {api_loss.because}", remedy, workload)
+        return Cause(limits.UNTIL_REPAIR, f"{because}, and {api_loss}", remedy, workload)
 
     def _storage(self, pod: Pod, nodes: list[objects.Node]) -> tuple[Weakness | None, list[objects.Node]]:
         """Return the Pod's least mobile volume, and those of the nodes that can reach all its volumes."""

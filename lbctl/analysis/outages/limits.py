@@ -72,13 +72,18 @@ MARGIN_S: Final = 1
 class Weakness:
     """A reason why a failover is slow, and the change that removes it. Remedies name no object, so that they can be grouped."""
 
-    because: str = ""
+    text: str = ""
     remedy: str = ""
     unchecked: str = ""
+    service: str = ""
+    """The subject of the text, if that is a Service: "web" for "has sessionAffinity"."""
+
+    def __str__(self) -> str:
+        return f"{self.service} {self.text}" if self.service else self.text
 
     def costs(self, outage: Outage) -> Cause:
         """Return it as the cause of an outage."""
-        return Cause(outage, self.because, self.remedy, unchecked=self.unchecked)
+        return Cause(outage, self.text, self.remedy, unchecked=self.unchecked, service=self.service)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +91,7 @@ class Cause:
     """One reason for which requests fail. That of the fastest failover has no text."""
 
     outage: Outage
-    because: str = ""
+    text: str = ""
     remedy: str = ""
     workload: str = ""
     """The owner of the Pods, as in "Deployment default/wiki", if it has no Pod on another node."""
@@ -94,6 +99,12 @@ class Cause:
     """Whether a route has it from its ingress controller."""
     unchecked: str = ""
     """What the outage depends on, but was not checked. It names no Service, so that it is said once."""
+    service: str = ""
+
+    @property
+    def because(self) -> str:
+        """The text, after the Service that is its subject."""
+        return str(Weakness(self.text, service=self.service))
 
     @property
     def rank(self) -> tuple[Outage, bool]:

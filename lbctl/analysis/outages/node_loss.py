@@ -43,7 +43,7 @@ class NodeLoss:
     def of_service(self, key: ServiceKey) -> list[Cause]:
         """Return the causes for the external clients of a LoadBalancer Service."""
         if not self._announcers[key].nodes:
-            return [Cause(limits.UNKNOWN, f"{key} is not announced now", "See `lbctl status`.")]
+            return [Cause(limits.UNKNOWN, "is not announced now", "See `lbctl status`.", service=key)]
         if last_pods := self._pods.of_last_pods(key):
             return last_pods
         service = self._site.world.services[key]
@@ -126,6 +126,6 @@ class NodeLoss:
         is_layer2 = self._announcers[service.key].layer2 is not None
         is_outbid = service.key in self._site.outbidding.services
         if service.direct_return and not is_outbid:
-            yield Cause(limits.FORWARDED, f"{name} has direct server return")
+            yield Cause(limits.FORWARDED, "has direct server return", service=name)
         elif has_udp_flows and (is_outbid or is_layer2):
-            yield Cause(limits.FORWARDED, f"{name} has a UDP port")
+            yield Cause(limits.FORWARDED, "has a UDP port", service=name)

@@ -41,7 +41,7 @@ class Outbidding:
             advice = route_failover.advice(peer, self._facts)
             return replace(withdrawal, remedy=f"{advice} Or use BFD.") if advice else withdrawal
         if obstacle := route_failover.speaker_obstacle(self._facts):
-            return replace(withdrawal, because=f"{withdrawal.because}, and {obstacle}")
+            return replace(withdrawal, text=f"{withdrawal.text}, and {obstacle}")
         return min(withdrawal, self._outbid(features), key=lambda cause: cause.outage)
 
     def _outbid(self, features: Features) -> Cause:

@@ -16,7 +16,7 @@ from lbctl.analysis.outages.limits import API_RETURN, Weakness
 from lbctl.analysis.outages.outbidding import Outbidding
 from lbctl.analysis.outages.switch import metallb_features
 from lbctl.analysis.planners.bgp_routes import with_bgp
-from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class, predict
+from lbctl.analysis.planners.prediction import ElectionSimulator, lb_class
 from lbctl.facts.model import Facts
 from metallb_py.kube.objects import Endpoint, Pod, Service
 from speaker.decide.failover_scope import Scope
@@ -50,9 +50,7 @@ class Site:
         self.ready: dict[ServiceKey, dict[str | None, list[Endpoint]]] = defaultdict(dict)
         """The ready endpoints, by Service and node."""
         self.forwarded_ips = _forwarded_ips(facts)
-        self.off_link = {
-            key for key in self.services if Reason.OUTSIDE_NETWORKS in address_warnings(key, facts, predict(facts))
-        }
+        self.off_link = {key for key in self.services if Reason.OUTSIDE_NETWORKS in address_warnings(key, facts)}
         """The Services with a layer 2 IP in no node's subnet. A router may send it to one node, whichever announces it."""
         self._pods = pods
         for key in self.services:

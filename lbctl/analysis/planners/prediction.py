@@ -66,9 +66,6 @@ class Prediction:
     allocated: Mapping[ServiceKey, Allocation]
 
 
-NO_PREDICTION = Prediction({}, {})
-
-
 @lru_cache(maxsize=2)
 def predict(facts: Facts) -> Prediction:
     """Return the decisions about all Services; none if too little could be read."""

@@ -13,7 +13,6 @@ from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.planners.prediction import predict
 from lbctl.analysis.requests import (
     addresses,
     allow_lists,
@@ -168,7 +167,7 @@ class _Walk:
         facts = self._facts
         title = f"Service {key}"
         service = facts.service(key)
-        explanation = explain(key, facts, predict(facts))
+        explanation = explain(key, facts)
         assert explanation is not None
         if service is not None and _is_exposed_otherwise(service, explanation):
             ip = Hop(service_hops.IP, State.NOT_TESTED, explanation.detail)

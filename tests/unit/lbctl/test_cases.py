@@ -8,7 +8,6 @@ import pytest
 
 from config.model import EXCLUDE_LABEL
 from lbctl.analysis.explain.explanation import explain
-from lbctl.analysis.planners.prediction import predict
 from tests.support.lbctl.clusters import (
     a_cluster,
     a_condition,
@@ -226,7 +225,7 @@ CASES: dict[str, tuple[str, str, tuple[dict[str, Any], ...]]] = {
 def test_each_case_has_its_cause(case: str) -> None:
     code, words, documents = CASES[case]
     facts = a_cluster(*documents)
-    found = explain("default/web", facts, predict(facts))
+    found = explain("default/web", facts)
     assert found is not None
     assert (code in {one.code for one in found.findings}, found.findings) == (True, found.findings)
     assert words in found.sentence

@@ -230,7 +230,7 @@ def described(facts: Facts) -> str:
 @pytest.mark.parametrize("number", CASES)
 def test_describe_and_explain_name_cause_and_remedy(number: int) -> None:
     case, facts = CASES[number], a_cluster(*CASES[number].documents)
-    found = explain(WEB, facts, predict(facts))
+    found = explain(WEB, facts)
     assert found is not None
     codes = {one.code: one.remedy for one in found.findings}
     assert case.explain in codes

@@ -23,7 +23,7 @@ KEY = {"metallb.io/allow-shared-ip": "k"}
 
 def codes_of(key, *documents):
     facts = a_cluster(*documents)
-    return {finding.code for finding in explain(key, facts, predict(facts)).findings}
+    return {finding.code for finding in explain(key, facts).findings}
 
 
 def local(name, port, *, app=None, opt_in="true"):

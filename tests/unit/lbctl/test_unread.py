@@ -7,7 +7,6 @@ from itertools import combinations
 import pytest
 
 from lbctl.analysis.explain.explanation import explain
-from lbctl.analysis.planners.prediction import predict
 from lbctl.facts.model import Facts
 from tests.support.lbctl.clusters import CLAIM, a_cluster, a_pool, a_service, an_advertisement, announced, endpoints
 from tests.support.lbctl.statuses import DOWN, bgp, controller, speaker
@@ -27,7 +26,7 @@ LOST = {"winner": "n2", "addresses": ["192.0.2.10"], "detail": "n2 is first of n
 
 
 def sentence(facts: Facts) -> str:
-    found = explain("default/web", facts, predict(facts))
+    found = explain("default/web", facts)
     assert found is not None
     return found.sentence
 
