@@ -18,6 +18,12 @@ from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.shell import as_operand, shell_text
 
 FOREIGN: Final = "foreign"
+OTHER_VALUES: Final = Finding(
+    "",
+    "helm-values",
+    "these do not look like values of MetalLB's chart",
+    "check the rendered chart: helm template … | lbctl check -",
+)
 NO_OBJECT: Final = Finding("", "type", "is not a Kubernetes object", "add apiVersion, kind, metadata and spec")
 KUBESPRAY: Final = Finding(
     "",
@@ -49,11 +55,7 @@ def finding(source: Document, *, alone: bool) -> Finding | None:
         return None
     if any(name in document for name in _KUBESPRAY_VARIABLES):
         return KUBESPRAY
-    if PurePath(file).name.startswith("values"):
-        remedy = "check the rendered chart: helm template … | lbctl check -"
-        message = "not checked: these do not look like values of MetalLB's chart"
-        return Finding("", "helm-values", message, remedy, severity=Severity.WARNING)
-    return NO_OBJECT
+    return OTHER_VALUES if PurePath(file).name.startswith("values") else NO_OBJECT
 
 
 def _of_other_product(document: Mapping[str, Any], owner: str, file: str, *, alone: bool) -> Finding | None:

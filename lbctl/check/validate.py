@@ -22,6 +22,7 @@ from lbctl.gitops.releases import Release, namespaces
 from lbctl.gitops.repository import LEFT_OUT, is_configuration
 from lbctl.gitops.units import Unit, compile_units
 from lbctl.options import DEFAULT_NAMESPACE
+from lbctl.output import not_checked
 
 
 def check(
@@ -70,7 +71,8 @@ def _of_each_document(
         holds_values = not ref.kind and real(document.file) in values_files
         for finding in _document_findings(document, watched, alone=not resources, with_bgp=with_bgp):
             if not holds_values or finding.code == foreign.FOREIGN:
-                yield document, Problem.of(ref, finding)
+                problem = Problem.of(ref, finding)
+                yield document, not_checked.instead_of(problem, finding.message) if finding is foreign.OTHER_VALUES else problem
 
 
 def _of_units(

@@ -85,7 +85,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _is_not_checked(located: FileProblem) -> bool:
     problem = located.problem
-    says_so = problem.code in _NOT_CHECKED or problem.message.startswith(not_checked.LABEL)
+    says_so = problem.code in _NOT_CHECKED or isinstance(problem, not_checked.Unchecked)
     return says_so and problem.severity is Severity.WARNING
 
 
@@ -112,8 +112,9 @@ def _print_problems(problems: Sequence[FileProblem]) -> None:
         if located.problem.code == UNREADABLE:
             print(f"lbctl: {located}", file=sys.stderr)
         elif _is_not_checked(located):
-            reason = located.problem.message.removeprefix(not_checked.line(""))
-            problem = replace(located.problem, message=reason)
+            problem = located.problem
+            if isinstance(problem, not_checked.Unchecked):
+                problem = replace(problem, message=problem.reason)
             print(format_line(f"{located.place}: {not_checked.line(str(problem))}"))
         else:
             print(format_line(str(located)))

@@ -7,7 +7,7 @@ import asyncio
 import re
 import sys
 from collections.abc import Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 from config import codes
 from config.text import join_limited
@@ -89,7 +89,7 @@ def _data(explanation: Explanation, facts: Facts) -> dict[str, object]:
         "cluster": facts.cluster,
         "outdated": stale_caches(facts.statuses),
         "apart": key_mismatches(facts.statuses),
-        "unread": [asdict(failure) for failure in facts.read_failures],
+        "unread": [failure.as_data() for failure in facts.read_failures],
     }
 
 

@@ -110,7 +110,7 @@ def _json_data(facts: Facts) -> dict[str, Any]:
     data["daemons"] = None
     if facts.daemons is not None:
         data["daemons"] = [replace(daemon, arguments=tuple(redacted_arguments(daemon.arguments))) for daemon in facts.daemons]
-    data["unread"] = facts.read_failures
+    data["unread"] = [failure.as_data() for failure in facts.read_failures]
     for daemon, document in zip(facts.statuses, facts.status_documents, strict=True):
         name = f"speaker-{daemon.node}" if isinstance(daemon, SpeakerStatus) else "controller"
         data[f"status/{name}"] = document

@@ -31,7 +31,7 @@ def listed(facts: Facts, namespace: str | None) -> list[Row]:
     in_own_namespace = namespace is not None and facts.has_read("services", f"{namespace}/")
     if not facts.has_all_services and not in_own_namespace:
         where = f"namespace {namespace}" if namespace else "all namespaces"
-        reasons = [failure.why for failure in facts.read_failures if failure.what.startswith("Service objects")]
+        reasons = [failure.why for failure in facts.read_failures if failure.source == "Service"]
         raise CommandError(": ".join([f"cannot read the Services of {where}", *reasons]))
     rows = [row_of(explanation, facts) for explanation in explanations(facts)]
     return sorted((row for row in rows if namespace in {None, row.namespace}), key=lambda row: (row.namespace, row.name))

@@ -17,7 +17,7 @@ from lbctl.analysis.outages.limits import UNKNOWN
 from lbctl.analysis.planners.changes import NODE_STATES, outcome, with_node
 from lbctl.commands import diff, outage_table
 from lbctl.facts import collect
-from lbctl.facts.model import Facts
+from lbctl.facts.model import STATUS, Facts
 from lbctl.options import (
     EXIT_ERROR,
     EXIT_OK,
@@ -146,7 +146,7 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
         predicted = replace(predicted, rows=tuple(rows))
     status = render_forecast(predicted, options.fail_above, options.output)
     if facts.runs_metallb:  # It has no /status, and older releases lack some CRDs.
-        unexpected = (failure for failure in facts.read_failures if "/status" not in failure.what and not failure.crd_missing)
+        unexpected = (failure for failure in facts.read_failures if failure.source != STATUS and not failure.crd_missing)
         facts = replace(facts, read_failures=tuple(unexpected))
     collect.print_sources(facts, status, options)
     return status

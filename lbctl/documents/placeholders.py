@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from config.problem import Problem, Severity
 from lbctl.documents.trees import walk
+from lbctl.output import not_checked
 
 UNRESOLVED: Final = "placeholder"
 """The code for a value that could not be validated."""
@@ -47,8 +48,7 @@ def explain(problem: Problem, document: Any) -> Problem:
         if placeholder := describe(value):
             kind, remedy = placeholder
             code = UNRESOLVED if problem.severity is Severity.ERROR else problem.code
-            message = f"not checked: contains {kind}"
-            return replace(problem, path=path, code=code, message=message, remedy=remedy, value="", severity=Severity.WARNING)
+            return not_checked.instead_of(replace(problem, path=path, code=code, remedy=remedy), f"contains {kind}")
     return problem
 
 

@@ -54,7 +54,9 @@ class _Reader:
             if isinstance(error, (Unreachable, Unauthorized)):
                 self.failure = self.failure or error
             crd_missing = isinstance(error, NotFound)
-            self.read_failures.append(ReadFailure(f"{resource.kind} objects", _reason(error, resource), crd_missing))
+            self.read_failures.append(
+                ReadFailure(f"{resource.kind} objects", _reason(error, resource), crd_missing, resource.kind)
+            )
             cannot_exist = crd_missing and resource.kind in CONFIG_KINDS
             return () if cannot_exist else None
         unread = f"{resource.kind} objects"
@@ -62,7 +64,7 @@ class _Reader:
             with suppress(KubeError):
                 self.partial[resource.kind] = await self._list(resource, self._namespace)
                 unread += f" outside namespace {self._namespace}"
-        self.read_failures.append(ReadFailure(unread, _reason(forbidden, resource)))
+        self.read_failures.append(ReadFailure(unread, _reason(forbidden, resource), source=resource.kind))
         return None
 
     async def events(self, lb_namespace: str) -> tuple[RawObject, ...] | None:

@@ -15,7 +15,7 @@ import msgspec
 
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.facts import api
-from lbctl.facts.model import Daemon, Facts, ReadFailure, Status, Transition
+from lbctl.facts.model import STATUS, Daemon, Facts, ReadFailure, Status, Transition
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
@@ -35,7 +35,6 @@ class ServiceAccount:
 
 
 STATUS_READER: Final = ServiceAccount("status-reader", "create on serviceaccounts/token", "manifests/base/15-reader.yaml")
-NO_STATUS: Final = ReadFailure("/status of the daemons", "they are MetalLB's, which have none")
 TOKEN_LIFETIME_S: Final = 600
 """The minimum that the API server accepts."""
 TIMEOUT_S: Final = 5.0
@@ -49,11 +48,11 @@ MAX_DAEMONS: Final = 200
 async def query(client: KubeClient, facts: Facts) -> Facts:
     """Return the facts with the daemons' /status."""
     all_daemons = facts.daemons or ()
-    daemons = [daemon for daemon in all_daemons if _can_be_queried(daemon)]
+    daemons = [daemon for daemon in all_daemons if daemon.port and daemon.node]
     if not daemons:
         return facts
     if all(daemon.has_metallb_image for daemon in daemons):
-        return facts.with_statuses((), [NO_STATUS])
+        return facts.with_statuses((), [_unread("the daemons", "they are MetalLB's, which have none")])
     daemons.sort(key=_query_order)
     queried = daemons[:MAX_DAEMONS]
     skipped = daemons[MAX_DAEMONS:]
@@ -62,7 +61,7 @@ async def query(client: KubeClient, facts: Facts) -> Facts:
         token = await client.token(facts.lb_namespace, STATUS_READER.name, valid_s=TOKEN_LIFETIME_S)
     except KubeError as error:
         reason = token_error(error, facts.lb_namespace, STATUS_READER)
-        return facts.with_statuses((), [ReadFailure("/status of the daemons", reason)])
+        return facts.with_statuses((), [_unread("the daemons", reason)])
 
     answers = await _read_all(client, facts.lb_namespace, queried, token)
     facts = await _with_deletions(client, facts)
@@ -84,8 +83,7 @@ async def query(client: KubeClient, facts: Facts) -> Facts:
 
     failures = _merge_by_reason(failures)
     if skipped:
-        subject = f"/status of {len(skipped)} more daemons"
-        failures.append(ReadFailure(subject, f"at most {MAX_DAEMONS} are queried"))
+        failures.append(_unread(f"{len(skipped)} more daemons", f"at most {MAX_DAEMONS} are queried"))
     facts = replace(facts, silent=frozenset(silent_nodes))
     return facts.with_statuses(statuses, failures)
 
@@ -106,8 +104,8 @@ async def _with_deletions(client: KubeClient, facts: Facts) -> Facts:
     return replace(facts, daemons=tuple(daemons))
 
 
-def _can_be_queried(daemon: Daemon) -> bool:
-    return bool(daemon.port and daemon.node)
+def _unread(daemons: str, why: str) -> ReadFailure:
+    return ReadFailure(f"/status of {daemons}", why, source=STATUS)
 
 
 def _query_order(daemon: Daemon) -> tuple[bool, bool, str]:
@@ -128,18 +126,18 @@ async def _read_all(client: KubeClient, lb_namespace: str, daemons: Sequence[Dae
 
 
 async def _read_status(client: KubeClient, lb_namespace: str, daemon: Daemon, token: str) -> Status | ReadFailure:
-    subject = f"/status of the {daemon.component} on {daemon.node}"
+    subject = f"the {daemon.component} on {daemon.node}"
     limit_s = TIMEOUT_S if daemon.ready else UNREADY_TIMEOUT_S
     try:
         body = await port_forward.get(client, lb_namespace, daemon.pod, daemon.port, "/status", token, limit_s=limit_s)
         status: Status = msgspec.json.decode(body, type=dict)
     except Forbidden:
         reason = "no permission to port-forward (get and create on pods/portforward), or status-reader may not GET /status"
-        return ReadFailure(subject, reason)
+        return _unread(subject, reason)
     except KubeError as error:
-        return ReadFailure(subject, sanitize(error.message, MESSAGE_MAX))
+        return _unread(subject, sanitize(error.message, MESSAGE_MAX))
     except msgspec.DecodeError as error:
-        return ReadFailure(subject, f"invalid JSON: {error}")
+        return _unread(subject, f"invalid JSON: {error}")
     return status
 
 
@@ -165,5 +163,5 @@ def _merge_by_reason(read_failures: Sequence[ReadFailure]) -> list[ReadFailure]:
         if len(failures) == 1:
             merged.append(failures[0])
         else:
-            merged.append(ReadFailure(f"/status of {len(failures)} daemons", reason))
+            merged.append(_unread(f"{len(failures)} daemons", reason))
     return merged

@@ -33,6 +33,7 @@ Status = Mapping[str, Any]
 """The JSON of a /status, before it is decoded."""
 Section = TypeVar("Section")
 OUR_IMAGE: Final = "metallb-py"
+STATUS: Final = "/status"
 TRANSITION_MAX_S: Final = 120
 """How long a Pod may take to start, with the pull of its image, or to stop. After that it is stuck."""
 
@@ -45,6 +46,12 @@ class ReadFailure:
     why: str
     crd_missing: bool = False
     """Whether the cluster does not know this kind of object."""
+    source: str = field(default="", compare=False)
+    """The kind whose list has failed, or STATUS."""
+
+    def as_data(self) -> Mapping[str, object]:
+        """Return the failure for JSON and YAML output."""
+        return {"what": self.what, "why": self.why, "crd_missing": self.crd_missing}
 
     def __str__(self) -> str:
         return f"{self.what}: {self.why}"
@@ -501,7 +508,8 @@ def _unknown_sections(decoded: Iterable[Decoded]) -> Iterator[ReadFailure]:
             keys[why].add(key)
             daemons[why].add(name_of(status))
     for why, names in daemons.items():
-        yield UnknownSections(f"{join_limited(sorted(keys[why]), 5)} in /status of {join_limited(sorted(names), 3)}", why)
+        what = f"{join_limited(sorted(keys[why]), 5)} in /status of {join_limited(sorted(names), 3)}"
+        yield UnknownSections(what, why, source=STATUS)
 
 
 def parse_ips(texts: Iterable[str]) -> tuple[IPAddress, ...]:

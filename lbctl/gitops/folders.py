@@ -50,6 +50,8 @@ class File:
     """The kustomizations that lead to it."""
     left_out: str = ""
     """If set, the file is a kustomization, and this is a part of it that is not evaluated."""
+    missing: str = ""
+    """If that part is a resource which is remote or missing, its name."""
     altered: bool = False
     """Whether one of its kustomizations has a field that is not evaluated, and that may change any object."""
     targets: tuple[patches.Target, ...] = ()
@@ -147,7 +149,7 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
     for name in names:
         resource = replace(file, path=folder / name)
         if not os.path.exists(resource.path):  # noqa: PTH110 - Path.exists() raises for overlong names.
-            yield replace(file, left_out=f"{name} is remote or missing, and was not checked")
+            yield replace(file, left_out=f"{name} is remote or missing, and was not checked", missing=name)
         elif resource.path.is_dir():
             if real(resource.path) != real(folder):
                 included.add(real(resource.path))

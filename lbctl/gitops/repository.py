@@ -149,7 +149,7 @@ def _left_out(files: Sequence[folders.File], kustomizations: set[Path]) -> Itera
     for file in files:
         if not file.left_out:
             continue
-        if file.via[-1] in kustomizations or re.match(r"\S*metallb", file.left_out):
+        if file.via[-1] in kustomizations or "metallb" in file.missing:
             problem = Problem(NO_OBJECT_REF, "", LEFT_OUT, file.left_out, "", severity=Severity.WARNING)
             yield FileProblem(str(file.path), problem)
 

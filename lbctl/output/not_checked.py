@@ -5,10 +5,24 @@ from __future__ import annotations
 from collections.abc import Sequence, Sized
 from typing import Final
 
+from config.problem import Problem, Severity
 from config.text import join_limited
 
 LABEL: Final = "not checked"
 _NAMES_SHOWN: Final = 6
+
+
+class Unchecked(Problem, frozen=True):
+    """A warning whose message says that something was not checked, whatever its code. `reason` is the rest of that message."""
+
+    reason: str = ""
+
+
+def instead_of(problem: Problem, reason: str) -> Unchecked:
+    """Return the warning that the subject of a problem could not be checked."""
+    return Unchecked(
+        problem.object, problem.path, problem.code, line(reason), problem.remedy, severity=Severity.WARNING, reason=reason
+    )
 
 
 def line(reason: str) -> str:

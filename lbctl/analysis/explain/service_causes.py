@@ -104,7 +104,7 @@ def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
         if name not in nodes:
             continue
         if problems := node_health.problems(node):
-            cause = "; ".join(problems)
+            cause = "; ".join(map(str, problems))
             yield Label.WARNING, Finding("LB075", f"{name} is unhealthy: {cause}").seen_at(name, cause)
 
 

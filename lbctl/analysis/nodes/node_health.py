@@ -12,7 +12,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_paths
 from lbctl.facts.model import Facts
 from metallb_py.status.health import DataPathStatus, ImpairmentStatus
-from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Health, NodeHealth
+from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Fault, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
 from speaker.health.forwarding_check.path import DataPathState
@@ -32,10 +32,10 @@ def health(facts: Facts) -> Health:
     return status.read_section(view) if view else IGNORED
 
 
-def problems(node: NodeHealth) -> list[str]:
+def problems(node: NodeHealth) -> list[Fault]:
     """Return the failed checks that need attention."""
     lasting = [fault for fault in node.faults if not fault.is_over]
-    return [str(fault) for fault in lasting if fault.check not in _INTENDED]
+    return [fault for fault in lasting if fault.check not in _INTENDED]
 
 
 @lru_cache(maxsize=2)
@@ -144,9 +144,9 @@ def findings(facts: Facts) -> Iterator[Finding]:
             text = f"Node {name}: {impairment.detail}."
             yield Finding(code, text, impairment.remedy, advisory=not impairment.ranks_last).seen_at(name, kind)
             if impairment.ranks_last:  # Name it only once.
-                failed_checks = [check for check in failed_checks if check != str(UNRELIABLE_LINK)]
+                failed_checks = [check for check in failed_checks if check != UNRELIABLE_LINK]
         if failed_checks:
-            cause = "; ".join(failed_checks)
+            cause = "; ".join(map(str, failed_checks))
             finding = Finding("LB075", f"Node {name} is unhealthy: {cause}.").seen_at(name, cause)
             yield _with_obstacle(finding, name, facts)
 

@@ -101,7 +101,7 @@ def a_cluster(*documents: dict[str, Any], unread: str = "", statuses: tuple[Stat
     for kind, (resource, _) in kinds(HOME).items():
         some = (one for one in (*documents, *usual) if one["kind"] == kind)
         found[kind] = None if kind in unread.split() else tuple(resource.from_mapping(one) for one in some)
-    read_failures = [ReadFailure(f"{kind} objects", "you may not list them") for kind in unread.split()]
+    read_failures = [ReadFailure(f"{kind} objects", "you may not list them", source=kind) for kind in unread.split()]
     return facts_of(found, HOME, read_failures).with_statuses(statuses, ())
 
 

@@ -26,13 +26,13 @@ TAKEN_BACK = {"metadata": {"labels": {LABEL: None}, "annotations": {MAINTENANCE:
 def test_node_patch_is_minimal(
     verb: str, labels: dict[str, str], annotations: dict[str, str], patch: dict[str, object]
 ) -> None:
-    assert node_patch(verb, labels, annotations) == patch
+    assert node_patch(verb, "n1", labels, annotations) == patch
 
 
 def test_manual_exclude_label_is_kept() -> None:
-    why = node_patch("stop", {LABEL: ""}, {})
+    why = node_patch("stop", "n1", {LABEL: ""}, {})
     assert isinstance(why, str)
-    assert LABEL in why
+    assert f"`kubectl label node n1 {LABEL}-`" in why
 
 
 def test_missing_credentials_are_reported(
