@@ -8,10 +8,9 @@ import sys
 from collections import Counter
 from typing import Any, Final
 
-from lbctl.facts import api, installation, interruptible
+from lbctl.facts import api, connect, installation, interruptible
 from lbctl.options import (
     EXIT_OK,
-    RETRY_FOR_S,
     CommandError,
     add_connection_flags,
     add_installation_flag,
@@ -22,9 +21,7 @@ from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import progress
 from metallb_py.bootstrap.version import VERSION
 from metallb_py.kube.access import CredentialsError
-from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
-from metallb_py.kube.resources import PODS
 
 TIMEOUT_S: Final = 10.0
 
@@ -41,15 +38,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 async def _images(options: argparse.Namespace) -> dict[str, Any]:
     """Return the number of Pods for each component and image."""
     login = credentials(options)
-    client = await KubeClient.connect(login, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            lb_namespace = options.metallb_namespace or await installation.find(client, login.namespace())
-            pods = await client.list_all(PODS.raw(), namespace=lb_namespace)
-    finally:
-        await client.close()
-    daemons = (api.parse_daemon(pod.document) for pod in pods.items)
-    counts = Counter((daemon.component, daemon.image) for daemon in daemons if daemon is not None)
+    async with connect.client_for(login) as client, asyncio.timeout(TIMEOUT_S):
+        lb_namespace = options.metallb_namespace or await installation.find(client, login.namespace())
+        daemons = await api.read_daemons(client, lb_namespace)
+    counts = Counter((daemon.component, daemon.image) for daemon in daemons)
     if not counts:
         raise CommandError(f"no controller or speaker in namespace {lb_namespace}; see --metallb-namespace")
     images = [{"component": component, "image": image, "pods": count} for (component, image), count in sorted(counts.items())]

@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from lbctl.facts import api, daemons, installation, interruptible, sockets
+from lbctl.facts import api, connect, daemons, installation, interruptible, sockets
 from lbctl.facts.model import Facts, ReadFailure
-from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, RETRY_FOR_S, CommandError, credentials, has_connection_flags
+from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, CommandError, credentials, has_connection_flags
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import progress
 from metallb_py.kube.auth import Credentials, CredentialsError
@@ -95,8 +95,7 @@ def _from_api(options: argparse.Namespace, read_extra: ExtraReader | None, paths
     """Read the API server, and the daemons by port-forward unless their sockets are used."""
 
     async def read(login: Credentials) -> Facts:
-        client = await KubeClient.connect(login, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
-        try:
+        async with connect.client_for(login) as client:
             lb_namespace = options.metallb_namespace or await installation.find(client, login.namespace())
             facts = await api.read(client, lb_namespace=lb_namespace, namespace=options.namespace)
             if not options.pre:
@@ -107,8 +106,6 @@ def _from_api(options: argparse.Namespace, read_extra: ExtraReader | None, paths
             if read_extra is not None:
                 facts = await read_extra(client, facts)
             return facts
-        finally:
-            await client.close()
 
     try:
         login = credentials(options)

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from config.kinds import GROUP, KINDS
 from lbctl.documents.trees import at, metadata_map, objects_at, reference
-from lbctl.facts import installation
+from lbctl.facts import connect, installation
 from lbctl.gitops.repository import sources
 from lbctl.migrate.differences import needs_services
 from lbctl.migrate.helm import FLUX_NAMESPACE, RELEASE_NAME, WEBHOOK_SECRET
 from lbctl.migrate.installed import FRR_K8S, NATIVE, components
 from lbctl.migrate.manager import UNREAD_HELM_CHARTS
-from lbctl.options import DEFAULT_NAMESPACE, RETRY_FOR_S
+from lbctl.options import DEFAULT_NAMESPACE
 from metallb_py.kube.auth import Credentials
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, NotFound
@@ -101,10 +101,9 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
     Raises:
         KubeError: the API server does not answer.
     """
-    client = await KubeClient.connect(credentials, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
-    reader = _Reader(client)
     collected = Objects()
-    try:
+    async with connect.client_for(credentials) as client:
+        reader = _Reader(client)
         namespace = namespace or await installation.find(client, credentials.namespace())
         ours: list[Resource[Any]] = [resource_of(name) for name in KINDS if name not in REPORTS]
         for resource in (*ours, DAEMON_SETS, DEPLOYMENTS, CONFIG_MAPS):
@@ -132,8 +131,6 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
         collected += await reader.list(LIMIT_RANGES, namespace, optional=True)
         collected += await reader.list(QUOTAS, namespace, optional=True)
         collected += await reader.list(PROMETHEUS_RULES, None, optional=True)
-    finally:
-        await client.close()
     return collected, list(dict.fromkeys(reader.forbidden))
 
 
@@ -143,16 +140,13 @@ async def replaced_objects(credentials: Credentials) -> Objects:
     Raises:
         KubeError: one cannot be read.
     """
-    client = await KubeClient.connect(credentials, user_agent="lbctl", retry_for_s=RETRY_FOR_S)
     collected = Objects()
-    try:
+    async with connect.client_for(credentials) as client:
         for resource, names in _REPLACED:
             for name in names:
                 with contextlib.suppress(NotFound):
                     raw = await client.get(resource.raw(), name, DEFAULT_NAMESPACE if resource.namespaced else None)
                     collected.append(raw.document)
-    finally:
-        await client.close()
     return collected
 
 

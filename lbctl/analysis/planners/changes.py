@@ -12,15 +12,19 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from config.compile import Compiled
 from config.model import EXCLUDE_LABEL, ServiceKey
 from config.rules import MAINTENANCE
-from controller.decide.decision import Change
 from controller.decide.decision import Decision as Allocation
 from controller.decide.plan import Planner
 from controller.observe import ALLOCATED_FROM_POOL
 from lbctl.analysis.planners.bgp_routes import BgpSimulator, NodesByPeer, errors, reported_site
-from lbctl.analysis.planners.prediction import ElectionSimulator, compiled, compiled_after, controller_world
+from lbctl.analysis.planners.prediction import (
+    ElectionSimulator,
+    compiled,
+    compiled_after,
+    lb_class,
+    show_controller,
+)
 from lbctl.analysis.planners.succession import Succession
 from lbctl.facts.api import kinds
 from lbctl.facts.model import Facts
@@ -69,17 +73,19 @@ class Outcome:
 
 def outcome(before: Facts, after: Facts) -> Outcome | None:
     """Return the effects of going from one state of the cluster to the other; None if too little could be read."""
-    controller = _ControllerSimulator.of(before)
+    controller = Planner(lb_class(before))
     speakers = ElectionSimulator.of(before)
     routing = BgpSimulator()
-    if controller is None or speakers is None or not before.has_all_config:
+    if speakers is None or not before.has_all_config:
         return None
     last = compiled(before)
     configured = compiled_after(after, last.valid)
-    old_ips = controller.decide(before)
+    show_controller(controller, before, last)
+    old_ips = dict(controller.decisions)
     old_election = speakers.decide(before)
     old_routes = routing.decide(before, speakers.world)
-    new_ips = controller.decide(after, configured)
+    show_controller(controller, after, configured)
+    new_ips = controller.decisions
     new_election = speakers.decide(_with_addresses(after, new_ips))
     new_routes = routing.decide(after, speakers.world)
     effects = []
@@ -100,31 +106,6 @@ def outcome(before: Facts, after: Facts) -> Outcome | None:
     return Outcome(tuple(effects), introduced, tuple(unsure), unasked)
 
 
-class _ControllerSimulator:
-    """The controller's planner, which remembers the addresses of Services."""
-
-    def __init__(self, planner: Planner) -> None:
-        self._planner = planner
-
-    @classmethod
-    def of(cls, facts: Facts) -> _ControllerSimulator | None:
-        world = controller_world(facts)
-        return None if world is None else cls(Planner(world.lb_class))
-
-    def decide(self, facts: Facts, configuration: Compiled | None = None) -> Mapping[ServiceKey, Allocation]:
-        """Return the allocations after it has seen these facts."""
-        world = controller_world(facts, configuration)
-        assert world is not None
-        gone = dict.fromkeys(self._planner.services.keys() - world.services.keys())
-        changed = {key: service for key, service in world.services.items() if self._planner.services.get(key) != service}
-        retention = world.retention if self._planner.config is None else {}
-        change = Change(
-            services={**gone, **changed}, config=world.config, quotas=world.quotas, nodes=world.nodes, retention=retention
-        )
-        self._planner.handle(change)
-        return dict(self._planner.decisions)
-
-
 def _with_addresses(facts: Facts, decided: Mapping[ServiceKey, Allocation]) -> Facts:
     """Return the facts with the controller's allocations written to the Services."""
     written = []
@@ -138,7 +119,12 @@ def _with_allocation(service: objects.Service, decision: Allocation) -> objects.
     annotations = dict(service.metadata.annotations or {})
     if decision.recorded.pool:
         annotations[ALLOCATED_FROM_POOL] = str(decision.recorded.pool)
-    entries = tuple(objects.LoadBalancerIngress(ip=str(address)) for address in decision.recorded.addresses)
+    return with_ips(service, decision.recorded.addresses, annotations)
+
+
+def with_ips(service: objects.Service, ips: Iterable[object], annotations: Mapping[str, str]) -> objects.Service:
+    """Return a Service with these IPs in its status, and with these annotations."""
+    entries = tuple(objects.LoadBalancerIngress(ip=str(ip)) for ip in ips)
     status = objects.ServiceStatus(load_balancer=objects.LoadBalancerStatus(ingress=entries))
     return msgspec.structs.replace(_edited(service, annotations=annotations), status=status)
 

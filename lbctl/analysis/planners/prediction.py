@@ -79,39 +79,36 @@ def predict(facts: Facts) -> Prediction:
 @lru_cache(maxsize=2)
 def planner_of(facts: Facts) -> Planner | None:
     """Return the controller's planner in the state that it has right after a start; None if too little could be read."""
-    world = controller_world(facts)
-    if world is None:
+    if facts.services is None or facts.objects_of("IPAddressPool") is None:
         return None
-    planner = Planner(world.lb_class)
-    planner.handle(
-        Change(services=world.services, config=world.config, quotas=world.quotas, nodes=world.nodes, retention=world.retention)
-    )
+    planner = Planner(lb_class(facts))
+    show_controller(planner, facts, compiled(facts))
     return planner
 
 
-def controller_world(facts: Facts, configuration: Compiled | None = None) -> controller.decide.plan.World | None:
-    """Return the controller's planner input; None if too little could be read."""
-    if facts.services is None or facts.objects_of("IPAddressPool") is None:
-        return None
+def show_controller(planner: Planner, facts: Facts, configuration: Compiled) -> None:
+    """Have the controller's planner handle whatever differs from the facts that it saw before."""
     quotas = {}
     for namespace in facts.namespaces or ():
         limit = in_effect(namespace)
         if limit is not None:
             quotas[namespace.metadata.name] = limit
-    services = {ServiceKey(service.key): controller.observe.service(service) for service in facts.services}
+    services = {ServiceKey(service.key): controller.observe.service(service) for service in facts.services or ()}
     requests = gateway_requests(facts, services)
     stores = node_networks.NodeStores()
     stores.nodes.replace(map(node_networks.node_view, facts.nodes or ()), node_networks.node_fingerprint)
     stores.states.replace(map(node_networks.state_view, facts.states or ()), node_networks.state_fingerprint)
-    configuration = configuration or compiled(facts)
-    return controller.decide.plan.World(
+    services = {key: requests.with_request(service) for key, service in services.items()}
+    gone = dict.fromkeys(planner.services.keys() - services.keys())
+    changed = {key: service for key, service in services.items() if planner.services.get(key) != service}
+    change = Change(
+        services={**gone, **changed},
         config=requests.with_reservations(configuration.config, quotas),
-        services={key: requests.with_request(service) for key, service in services.items()},
-        lb_class=lb_class(facts),
         quotas=quotas,
-        retention=_retention(facts),
+        retention=_retention(facts) if planner.config is None else {},
         nodes=stores.take_facts(announcements_known=True, resync=True) or controller.decide.world.NO_NODES,
     )
+    planner.handle(change)
 
 
 def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:

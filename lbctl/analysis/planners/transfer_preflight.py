@@ -11,18 +11,18 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Final
 
-import msgspec
-
 from config.model import NodeName, ServiceKey
 from config.text import join_limited
 from config.transfer import HAND_OVER_TO
 from lbctl.analysis.planners.bgp_routes import BgpSimulator
+from lbctl.analysis.planners.changes import with_ips
 from lbctl.analysis.planners.prediction import ElectionSimulator, planner_of
 from lbctl.analysis.services.endpoints import is_served_by_cilium
 from lbctl.facts.model import Facts, assigned_ips
 from metallb_py.kube import objects
 from speaker.decide import election
 from speaker.decide.world import World
+from speaker.steering.avoidance.endpoint_slices import endpoints_in
 
 NO_COMMON_NODE: Final = (
     "no node has endpoints of both Services, and externalTrafficPolicy is Local: the IP moves to another node, "
@@ -45,10 +45,7 @@ class Backend:
     @property
     def nodes(self) -> set[str | None]:
         """The nodes with a ready endpoint."""
-        nodes = set()
-        for endpoint_slice in self.slices or ():
-            nodes |= _ready_nodes(endpoint_slice)
-        return nodes
+        return _ready_nodes(self.slices or ())
 
     @property
     def outage(self) -> str:
@@ -73,7 +70,7 @@ class Backend:
         if self.slices is not None and not is_served_by_cilium(self.slices):
             family = "IPv6" if ":" in ip else "IPv4"
             of_family = [candidate for candidate in self.slices if candidate.address_type == family]
-            ready = [candidate for candidate in of_family if _ready_nodes(candidate)]
+            ready = [candidate for candidate in of_family if _ready_nodes([candidate])]
             ports = tuple(port for port in ports if _serves(ready, port))
         return {f"{port.protocol}/{port.port}" for port in ports}
 
@@ -97,9 +94,8 @@ class Backend:
         return first_uncovered > last
 
 
-def _ready_nodes(endpoint_slice: objects.EndpointSlice) -> set[str | None]:
-    endpoints = endpoint_slice.endpoints or ()
-    return {endpoint.node_name for endpoint in endpoints if endpoint.is_ready}
+def _ready_nodes(slices: Sequence[objects.EndpointSlice]) -> set[str | None]:
+    return {endpoint.node_name for endpoint in endpoints_in(slices) if endpoint.is_ready}
 
 
 def _serves(slices: Sequence[objects.EndpointSlice], port: objects.ServicePort) -> bool:
@@ -231,14 +227,9 @@ def _with_ips(facts: Facts, ips: Mapping[str, Sequence[str]]) -> Facts:
     def edited(service: objects.Service) -> objects.Service:
         if service.key not in ips:
             return service
-        ingress = tuple(objects.LoadBalancerIngress(ip=ip) for ip in ips[service.key])
         annotations = dict(service.metadata.annotations or {})
         annotations.pop(HAND_OVER_TO, None)
-        return msgspec.structs.replace(
-            service,
-            metadata=msgspec.structs.replace(service.metadata, resource_version="", annotations=annotations),
-            status=objects.ServiceStatus(load_balancer=objects.LoadBalancerStatus(ingress=ingress)),
-        )
+        return with_ips(service, ips[service.key], annotations)
 
     services = facts.services or ()
     return replace(facts, services=tuple(edited(service) for service in services))

@@ -34,7 +34,7 @@ async def test_home_kubeconfig_wins_in_a_pod_even_if_its_cluster_is_slow(
         }
         (tmp_path / ".kube").mkdir()
         (tmp_path / ".kube" / "config").write_text(json.dumps(config))
-        monkeypatch.setattr("lbctl.facts.collect.RETRY_FOR_S", PATIENCE_S)
+        monkeypatch.setattr("lbctl.facts.connect.RETRY_FOR_S", PATIENCE_S)
         monkeypatch.delenv("KUBECONFIG", raising=False)
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
