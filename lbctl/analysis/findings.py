@@ -11,6 +11,7 @@ from config.model import IPAddress
 from controller import quotas
 from lbctl.facts.model import Facts, parse_ips
 from lbctl.facts.statuses import AnyStatus
+from lbctl.grouping import grouped
 from metallb_py.status.speaker import SpeakerStatus
 
 
@@ -94,9 +95,7 @@ def by_severity(findings: Iterable[Finding]) -> tuple[tuple[Finding, ...], tuple
 
 def with_remedies(findings: Iterable[Finding]) -> list[str]:
     """Return a line for each finding, and each remedy once, below its findings."""
-    texts_by_fix: dict[tuple[str, str], list[str]] = {}
-    for finding in findings:
-        texts_by_fix.setdefault((finding.code, finding.remedy), []).append(finding.text)
+    texts_by_fix = grouped(((finding.code, finding.remedy), finding.text) for finding in findings)
     lines: list[str] = []
     for (code, remedy), texts in sorted(texts_by_fix.items()):
         lines += [f"{code}: {text}" for text in sorted(texts)]

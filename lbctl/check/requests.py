@@ -31,6 +31,7 @@ from lbctl.gitops.files import real
 from lbctl.gitops.releases import Release
 from lbctl.gitops.repository import LEFT_OUT
 from lbctl.gitops.units import Unit
+from lbctl.grouping import grouped
 from lbctl.migrate import pins
 from metallb_py.kube import objects
 
@@ -81,11 +82,9 @@ def problems(
 def in_texts(texts: Iterable[tuple[str, str]], documents: Sequence[Document], units: Sequence[Unit]) -> Iterator[FileProblem]:
     """Yield a problem for each IP that a patch or another chart's values request. `texts` are the files' names and contents."""
     pools = _pools(units)
-    by_file = defaultdict(list)
-    for document in documents:
-        by_file[real(document.file)].append(document)
+    by_file = grouped((real(document.file), document) for document in documents)
     for file, text in texts:
-        for line, value in pins.outside_services(text, by_file[real(file)]):
+        for line, value in pins.outside_services(text, by_file.get(real(file), [])):
             yield FileProblem(file, Problem.of(NO_OBJECT_REF, _of_pin(value, pools)), line)
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from config.text import LINE_MAX, join_limited
 from lbctl.analysis.explain.explanation import Step
 from lbctl.analysis.explain.hops import Hop, State
+from lbctl.grouping import grouped
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import colour_status
 
@@ -39,9 +40,6 @@ def advice(hops: tuple[Hop, ...]) -> Iterator[str]:
     """Yield the guesses, and each way to test the hops that were left out."""
     for hint in dict.fromkeys(hop.hint for hop in hops if hop.hint):
         yield format_message(f"Hint: {hint}")
-    untested: dict[str, list[str]] = {}
-    for hop in hops:
-        if hop.test:
-            untested.setdefault(hop.test, []).append(hop.label)
+    untested = grouped((hop.test, hop.label) for hop in hops if hop.test)
     for test, names in untested.items():
         yield format_message(f"To test {join_limited(names, 6)}: {test}.")

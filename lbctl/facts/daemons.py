@@ -16,6 +16,7 @@ import msgspec
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.facts import api
 from lbctl.facts.model import STATUS, Daemon, Facts, ReadFailure, Status, Transition
+from lbctl.grouping import grouped
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
@@ -155,11 +156,8 @@ def token_error(error: KubeError, lb_namespace: str, account: ServiceAccount) ->
 
 def _merge_by_reason(read_failures: Sequence[ReadFailure]) -> list[ReadFailure]:
     """Merge failures that have the same reason."""
-    by_reason: dict[str, list[ReadFailure]] = {}
-    for failure in read_failures:
-        by_reason.setdefault(failure.why, []).append(failure)
     merged = []
-    for reason, failures in by_reason.items():
+    for reason, failures in grouped((failure.why, failure) for failure in read_failures).items():
         if len(failures) == 1:
             merged.append(failures[0])
         else:

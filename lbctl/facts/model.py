@@ -8,12 +8,11 @@ reason.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import lru_cache
 from pathlib import Path
-from types import MappingProxyType
 from typing import Any, Final, Literal, TypeVar
 
 from msgspec import UNSET, UnsetType
@@ -23,6 +22,7 @@ from config.model import IPAddress
 from config.networks import NETWORKS
 from config.text import join_limited
 from lbctl.facts.statuses import AnyStatus, Decoded, decode, name_of
+from lbctl.grouping import grouped
 from metallb_py.bootstrap.flags import is_on
 from metallb_py.kube import objects
 from metallb_py.status.controller import AllocationStatus, ControllerPlan, ControllerStatus
@@ -284,10 +284,6 @@ class NamespacedFacts:
     events: tuple[Event, ...] | None = None
 
 
-def _empty() -> Mapping[str, Any]:
-    return MappingProxyType({})
-
-
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Facts:
     """A snapshot of the cluster. Compared by identity, so that derived values can be cached.
@@ -311,7 +307,7 @@ class Facts:
     nodes: tuple[objects.Node, ...] | None = None
     namespaces: tuple[objects.Namespace, ...] | None = None
     daemons: tuple[Daemon, ...] | None = None
-    configuration: Mapping[str, tuple[objects.RawObject, ...] | None] = field(default_factory=_empty)
+    configuration: Mapping[str, tuple[objects.RawObject, ...] | None] = field(default_factory=dict)
     states: tuple[objects.RawObject, ...] | None = None
     gateways: tuple[objects.RawObject, ...] | None = None
     layer2: tuple[Announcement, ...] | None = None
@@ -327,13 +323,13 @@ class Facts:
     """The IPs for which no foreign host answered a probe just now."""
     lost: frozenset[str] = frozenset()
     environment: Environment = field(default_factory=Environment)
-    pending_pods: Mapping[str, tuple[PendingPod, ...]] = field(default_factory=_empty)
+    pending_pods: Mapping[str, tuple[PendingPod, ...]] = field(default_factory=dict)
     """By Service, for those whose Pods were read."""
-    pod_ports: Mapping[str, tuple[PodPort, ...]] = field(default_factory=_empty)
+    pod_ports: Mapping[str, tuple[PodPort, ...]] = field(default_factory=dict)
     """By Service, for those whose Pods were tried."""
-    connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=_empty)
+    connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=dict)
     """By Service, the connections that network probes have just made."""
-    untried: Mapping[str, tuple[str, ...]] = field(default_factory=_empty)
+    untried: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """By Service, why those connections do not cover all its IPs, TCP ports and endpoints."""
 
     @property
@@ -540,10 +536,10 @@ def labels_of(views: Iterable[objects.View] | None) -> dict[str, dict[str, str]]
 class ServiceFacts:
     """The facts about one Service."""
 
-    slices: tuple[objects.EndpointSlice, ...] = ()
-    layer2: tuple[Announcement, ...] = ()
-    bgp: tuple[Announcement, ...] = ()
-    events: tuple[Event, ...] = ()
+    slices: Sequence[objects.EndpointSlice] = ()
+    layer2: Sequence[Announcement] = ()
+    bgp: Sequence[Announcement] = ()
+    events: Sequence[Event] = ()
 
 
 _NO_FACTS = ServiceFacts()
@@ -558,22 +554,15 @@ class _Index:
 @lru_cache(maxsize=2)
 def _index(facts: Facts) -> _Index:
     """Index all facts by Service: there may be thousands."""
-    slices = defaultdict(list)
-    for endpoint_slice in facts.slices or facts.partial.slices or ():
-        slices[f"{endpoint_slice.metadata.namespace}/{endpoint_slice.service_name}"].append(endpoint_slice)
-    layer2 = defaultdict(list)
-    for announcement in facts.layer2 or ():
-        layer2[announcement.service].append(announcement)
-    bgp = defaultdict(list)
-    for announcement in facts.bgp or ():
-        bgp[announcement.service].append(announcement)
-    events = defaultdict(list)
-    for event in facts.visible_events:
-        kind, _, key = event.object.partition(" ")
-        if kind == "Service":
-            events[key].append(event)
+    all_slices = facts.slices or facts.partial.slices or ()
+    slices = grouped((str(endpoint_slice.service_key), endpoint_slice) for endpoint_slice in all_slices)
+    layer2 = grouped((announcement.service, announcement) for announcement in facts.layer2 or ())
+    bgp = grouped((announcement.service, announcement) for announcement in facts.bgp or ())
+    of_services = [event for event in facts.visible_events if event.object.startswith("Service ")]
+    events = grouped((event.object.removeprefix("Service "), event) for event in of_services)
+
     about = {}
     for key in {*slices, *layer2, *bgp, *events}:
-        about[key] = ServiceFacts(tuple(slices[key]), tuple(layer2[key]), tuple(bgp[key]), tuple(events[key]))
+        about[key] = ServiceFacts(slices.get(key, ()), layer2.get(key, ()), bgp.get(key, ()), events.get(key, ()))
     services: dict[str, objects.Service] = {service.key: service for service in facts.visible_services}
     return _Index(services, about)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from lbctl.documents.trees import at
 from lbctl.facts.model import Attempt, Facts, PodPort
+from lbctl.grouping import grouped
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
@@ -136,9 +137,7 @@ def _in_turn(service: Service, port: ServicePort, facts: Facts) -> list[_Backend
     by_pod: dict[str, _Backend] = {}
     for backend in _backends(service, port, facts):
         by_pod.setdefault(backend.pod, backend)
-    by_node: dict[str, list[_Backend]] = {}
-    for _, backend in sorted(by_pod.items()):
-        by_node.setdefault(backend.node, []).append(backend)
+    by_node = grouped((backend.node, backend) for _, backend in sorted(by_pod.items()))
     return [backend for turn in zip_longest(*by_node.values()) for backend in turn if backend is not None]
 
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Final
 
 from config.problem import Finding, Problem, Severity
 from config.text import sanitize
 from lbctl.documents import NO_OBJECT_REF, Document, FileProblem
 from lbctl.documents.trees import at, is_well_formed, objects_at, reference
+from lbctl.grouping import grouped
 from lbctl.migrate import services
 from lbctl.migrate.convert import Converted
 
@@ -38,7 +39,7 @@ _COMMENT: Final = re.compile(r"^[ \t]*(?:#|//).*|[ \t]#[^\"\n]{0,200}$", re.MULT
 def in_file(file: str, text: str, documents: Sequence[Document], conversion: Converted) -> Iterator[FileProblem]:
     """Yield the notes on a file. `documents` are those that could be parsed from it."""
     settings = list(_settings(text))
-    by_line = _values_by_line(documents) if settings else {}
+    by_line = grouped((line, document.value) for document in documents for line in document.lines) if settings else {}
     for line, key, value in settings:
         around = by_line.get(line, [])
         findings: list[Finding] = []
@@ -63,15 +64,6 @@ def outside_services(text: str, documents: Sequence[Document]) -> Iterator[tuple
         kinds = [reference(document.value).kind for document in documents if line in document.lines]
         if "Service" not in kinds:
             yield line, value
-
-
-def _values_by_line(documents: Sequence[Document]) -> dict[int, list[Any]]:
-    """Return the values of the documents that span each line."""
-    by_line: dict[int, list[Any]] = {}
-    for document in documents:
-        for line in document.lines:
-            by_line.setdefault(line, []).append(document.value)
-    return by_line
 
 
 def _settings(text: str) -> Iterator[tuple[int, str, str]]:

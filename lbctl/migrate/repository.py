@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Final
 
 from config.model import ObjectRef
@@ -15,6 +14,7 @@ from lbctl.documents.trees import is_well_formed, merge, reference
 from lbctl.gitops.files import real
 from lbctl.gitops.releases import find
 from lbctl.gitops.repository import OBJECTS, content, read, texts
+from lbctl.grouping import grouped
 from lbctl.migrate import cilium, legacy_metallb, pins, services
 from lbctl.migrate.convert import Converted, converted, product
 
@@ -37,9 +37,7 @@ def convert(names: Sequence[str], namespace: str) -> tuple[Converted, list[FileP
     problems += _located(conversion.notes, sources)
     problems += _variants(sources)
 
-    by_file: dict[Path, list[Document]] = {}
-    for document in documents:
-        by_file.setdefault(real(document.file), []).append(document)
+    by_file = grouped((real(document.file), document) for document in documents)
     for file, text in texts(names, load):
         problems += pins.in_file(file, text, by_file.get(real(file), []), conversion)
     return conversion, list(dict.fromkeys(problems))

@@ -9,6 +9,7 @@ from typing import Final
 
 from controller.gateways.ownership import gateway_of
 from lbctl.facts.model import Facts, PodInfo, shown_addresses
+from lbctl.grouping import grouped
 from lbctl.output.shell import pasteable
 from lbctl.routes import traefik
 from lbctl.routes.flags import common_flags, values_of
@@ -212,10 +213,7 @@ def pods_of(service: Service, facts: Facts) -> list[PodInfo]:
 
 @lru_cache(maxsize=2)
 def _pods_by_namespace(facts: Facts) -> Mapping[str, Sequence[PodInfo]]:
-    by_namespace: dict[str, list[PodInfo]] = {}
-    for pod in facts.environment.pods or ():
-        by_namespace.setdefault(pod.namespace, []).append(pod)
-    return by_namespace
+    return grouped((pod.namespace, pod) for pod in facts.environment.pods or ())
 
 
 def _selects(service: Service, pod: PodInfo) -> bool:
@@ -268,8 +266,4 @@ def external_addresses(service: Service) -> list[str]:
 
 @lru_cache(maxsize=2)
 def _services_by_address(facts: Facts) -> Mapping[str, Sequence[Service]]:
-    by_address: dict[str, list[Service]] = {}
-    for service in facts.visible_services:
-        for address in external_addresses(service):
-            by_address.setdefault(address, []).append(service)
-    return by_address
+    return grouped((address, service) for service in facts.visible_services for address in external_addresses(service))

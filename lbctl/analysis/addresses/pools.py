@@ -20,6 +20,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled, planner_of, predict
 from lbctl.analysis.services.sharing import services_by_address
 from lbctl.facts.model import Facts
+from lbctl.grouping import grouped
 from metallb_py.status.controller import ControllerStatus
 
 _ANY_POOL: Final = None
@@ -58,12 +59,14 @@ def pools(facts: Facts) -> list[PoolUsage]:
     if resources is None:
         return _from_controller(facts.controller)
 
-    valid_pools = compiled(facts).config.pools
+    config = compiled(facts).config
     services = services_by_address(facts)
-    errors = _errors_by_pool(facts)
-    advertisements = _advertisements_by_pool(facts)
+    errors = [problem for problem in compiled(facts).problems if problem.severity is Severity.ERROR]
+    errors_by_pool = {error.object.name: error.message for error in errors if error.object.kind == "IPAddressPool"}
+    advertisements = config.l2_advertisements + config.bgp_advertisements
+    selecting = grouped((str(pool), advertisement.name) for advertisement in advertisements for pool in advertisement.pools)
     # To say that no advertisement selects a pool, both kinds must have been read.
-    default_advertisements = () if _all_advertisements_known(facts) else None
+    has_read_both = None not in (facts.objects_of("L2Advertisement"), facts.objects_of("BGPAdvertisement"))
     planner = planner_of(facts)  # The controller's allocator, run on the facts.
 
     usages = []
@@ -71,7 +74,7 @@ def pools(facts: Facts) -> list[PoolUsage]:
         name = resource.metadata.name
         spec = resource.document.get("spec") or {}
         ranges = spec.get("addresses") or ()
-        pool = valid_pools.get(PoolName(name))
+        pool = config.pools.get(PoolName(name))
 
         in_use = None
         service_keys: set[str] = set()
@@ -95,34 +98,12 @@ def pools(facts: Facts) -> list[PoolUsage]:
             free=free,
             services=tuple(sorted(service_keys)),
             auto_assign=spec.get("autoAssign") is not False,
-            advertisements=advertisements.get(name, default_advertisements),
-            problem=errors.get(name, ""),
+            advertisements=tuple(sorted(selecting.get(name, ()))) if has_read_both or name in selecting else None,
+            problem=errors_by_pool.get(name, ""),
             free_by_family=free_by_family,
         )
         usages.append(usage)
     return usages
-
-
-def _errors_by_pool(facts: Facts) -> dict[str, str]:
-    errors = {}
-    for problem in compiled(facts).problems:
-        if problem.object.kind == "IPAddressPool" and problem.severity is Severity.ERROR:
-            errors[problem.object.name] = str(problem.message)
-    return errors
-
-
-def _advertisements_by_pool(facts: Facts) -> dict[str, tuple[str, ...]]:
-    """Return the sorted names of the advertisements that select each pool."""
-    config = compiled(facts).config
-    names_by_pool: dict[str, list[str]] = {}
-    for advertisement in config.l2_advertisements + config.bgp_advertisements:
-        for pool in advertisement.pools:
-            names_by_pool.setdefault(pool, []).append(advertisement.name)
-    return {pool: tuple(sorted(names)) for pool, names in names_by_pool.items()}
-
-
-def _all_advertisements_known(facts: Facts) -> bool:
-    return all(facts.objects_of(kind) is not None for kind in ("L2Advertisement", "BGPAdvertisement"))
 
 
 def _free_by_family(planner: Planner, pool: Pool) -> dict[str, int]:
@@ -140,9 +121,7 @@ def _from_controller(controller: ControllerStatus | None) -> list[PoolUsage]:
     if controller is None or controller.world is None:
         return []
     allocations = {} if controller.plan is None else controller.plan.services
-    services_by_pool: dict[str | None, list[str]] = {}
-    for key, allocation in allocations.items():
-        services_by_pool.setdefault(allocation.pool, []).append(key)
+    services_by_pool = grouped((allocation.pool, key) for key, allocation in allocations.items())
 
     usages = []
     for name, counts_by_family in controller.world.pools.items():

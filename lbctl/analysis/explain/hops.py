@@ -25,6 +25,7 @@ from lbctl.analysis.repeats import merged, restated
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts, parse_ips
+from lbctl.grouping import grouped
 from lbctl.output import not_checked
 from lbctl.output.shell import pasteable
 from metallb_py.kube.objects import Service, ServicePort
@@ -145,10 +146,8 @@ def follow(explanation: Explanation, facts: Facts) -> PacketPath:
     if explanation.addresses and explanation.reason not in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
         hops += _later_hops(explanation, view, facts)
     names = [hop.name for hop in hops]
-    located: dict[str, list[Finding]] = {}
-    for finding in (*explanation.findings, *explanation.warnings):
-        name = _existing(_hop_of(finding, view, facts), names)
-        located.setdefault(name, []).append(finding)
+    problems = (*explanation.findings, *explanation.warnings)
+    located = grouped((_existing(_hop_of(finding, view, facts), names), finding) for finding in problems)
     notes: dict[str, list[Step]] = {}
     remarks = []
     for step in explanation.chain:
@@ -352,9 +351,7 @@ def port_hop(view: Service, port: ServicePort, facts: Facts) -> Hop:
 
 def _summary(explanation: Explanation, hops: Sequence[Hop], remarks: Sequence[Step]) -> tuple[str, str]:
     """Return the status and its sentence. FAIL and UNKNOWN agree with the exit status, and OK needs every hop to pass."""
-    names: dict[State, list[str]] = {}
-    for hop in hops:
-        names.setdefault(hop.state, []).append(hop.label)
+    names = grouped((hop.state, hop.label) for hop in hops)
     unchecked = not_checked.sentence(names.get(State.NOT_TESTED, []))
     has_hint = any(hop.hint for hop in hops)
     has_warning = any(step.what == "Warning" for step in remarks)

@@ -6,7 +6,7 @@ ExternalIP.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Mapping
 from functools import lru_cache
 
@@ -16,6 +16,7 @@ from config.text import join_limited
 from controller.node_networks import node_view
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts
+from lbctl.grouping import grouped
 from metallb_py.kube.objects import Node
 
 
@@ -48,9 +49,7 @@ def ips_of(node: Node, kind: str) -> tuple[IPAddress, ...]:
 
 
 def _shared(addresses: Mapping[str, IPAddress]) -> dict[str, Finding]:
-    owners = defaultdict(list)
-    for name, address in sorted(addresses.items()):
-        owners[address].append(name)
+    owners = grouped((address, name) for name, address in sorted(addresses.items()))
     findings: dict[str, Finding] = {}
     for address, names in owners.items():
         if len(names) > 1:

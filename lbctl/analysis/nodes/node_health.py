@@ -11,7 +11,8 @@ from config.text import join_limited
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_paths
 from lbctl.facts.model import Facts
-from metallb_py.status.health import DataPathStatus, ImpairmentStatus
+from lbctl.grouping import grouped
+from metallb_py.status.health import ImpairmentStatus
 from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Fault, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
@@ -44,10 +45,8 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 
     A node without traffic steering gets no probes, so none is missing there.
     """
-    paths: dict[str, list[DataPathStatus]] = {}
-    for probes in facts.sections(lambda speaker: speaker.probes).values():
-        for path in probes.paths:
-            paths.setdefault(path.node, []).append(path)
+    reports = facts.sections(lambda speaker: speaker.probes).values()
+    paths = grouped((path.node, path) for probes in reports for path in probes.paths)
     reasons: dict[str, str] = {}
     for name in health(facts):
         own = paths.get(name, [])

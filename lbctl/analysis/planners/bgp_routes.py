@@ -22,6 +22,7 @@ from config.problem import Problem, Severity
 from config.selectors import selects
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.facts.model import Facts, labels_of
+from lbctl.grouping import grouped
 from metallb_py.kube import objects
 from metallb_py.status.bgp import SiteStatus
 from speaker.bgp.advertising.route_table import RouteTable
@@ -78,10 +79,9 @@ class Routes:
         # Most nodes share a table, so each table is asked only once.
         tables = {id(routes.table): routes.table for routes in self.places.values()}
         peers_by_table = {table_id: table.peers_of(service) for table_id, table in tables.items()}
-        nodes_by_peer: dict[str, list[str]] = {}
-        for node, routes in self.places.items():
-            for peer in peers_by_table[id(routes.table)]:
-                nodes_by_peer.setdefault(peer, []).append(node)
+        nodes_by_peer = grouped(
+            (peer, node) for node, routes in self.places.items() for peer in peers_by_table[id(routes.table)]
+        )
         return {peer: tuple(nodes) for peer, nodes in sorted(nodes_by_peer.items())}
 
     def why(self, service: ServiceKey, before: NodesByPeer, after: NodesByPeer) -> Mapping[str, str]:

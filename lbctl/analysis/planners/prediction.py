@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
-import controller.decide.plan
 import controller.decide.world
 import controller.observe
 from config.compile import Compiled, compile_config

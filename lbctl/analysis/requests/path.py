@@ -27,6 +27,7 @@ from lbctl.analysis.requests import (
 )
 from lbctl.analysis.requests.middlewares import Chain
 from lbctl.facts.model import Facts
+from lbctl.grouping import grouped
 from lbctl.output import not_checked
 from lbctl.routes.controllers import (
     WEB_PORTS,
@@ -281,13 +282,10 @@ def _is_exposed_otherwise(service: Service, explanation: Explanation) -> bool:
 
 
 def _summary(sections: Sequence[Section]) -> tuple[str, str]:
-    places: dict[State, list[str]] = {state: [] for state in State}
-    for section in sections:
-        for hop in section.hops:
-            places[hop.state].append(f"{section.title} ({hop.label})")
+    places = grouped((hop.state, f"{section.title} ({hop.label})") for section in sections for hop in section.hops)
     hops = [hop for section in sections for hop in section.hops]
     untested = [hop.label for hop in hops if hop.state is State.NOT_TESTED]
-    if places[State.FAIL]:
+    if State.FAIL in places:
         failures = f"Fails at {join_limited(list(dict.fromkeys(places[State.FAIL])), 4)}."
         return "FAIL", f"{failures} {not_checked.sentence(untested)}".rstrip()
     unchecked = not_checked.sentence(["a request", *untested])
@@ -295,6 +293,6 @@ def _summary(sections: Sequence[Section]) -> tuple[str, str]:
     announcement_is_known = all(section.explanation.certain for section in sections if section.explanation is not None)
     if not (address_is_known and announcement_is_known):
         return "UNKNOWN", f"Cannot tell whether requests reach a controller. {unchecked}"
-    if places[State.WARN]:
+    if State.WARN in places:
         return "WARN", f"Requests may fail at {join_limited(list(dict.fromkeys(places[State.WARN])), 4)}. {unchecked}"
     return "PARTIAL", f"No fault found, but {unchecked}"

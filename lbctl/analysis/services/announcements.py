@@ -18,6 +18,7 @@ from controller.node_networks import node_view, state_view
 from controller.observe import ANNOUNCED
 from controller.speaker_state import speakers_of
 from lbctl.facts.model import Facts
+from lbctl.grouping import grouped
 from metallb_py.kube import objects
 from metallb_py.status.bgp import BgpStatus, PeerStatus
 from metallb_py.status.layer2 import SpeakerPlan
@@ -187,8 +188,5 @@ def can_send_any(session: PeerStatus, prefixes: Iterable[str]) -> bool:
 
 def by_peer(claims: Iterable[Claim]) -> Mapping[str, Sequence[str]]:
     """Return the nodes of the BGP claims, by BGPPeer."""
-    peers: dict[str, list[str]] = {}
-    for claim in sorted(claims):
-        if claim.peer:
-            peers.setdefault(claim.peer, []).append(claim.node)
+    peers = grouped((claim.peer, claim.node) for claim in sorted(claims) if claim.peer)
     return dict(sorted(peers.items()))

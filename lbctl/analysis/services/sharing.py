@@ -9,19 +9,15 @@ from config.model import IPAddress
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Facts, assigned_ips
+from lbctl.grouping import grouped
 from metallb_py.kube.objects import Service
 
 
 @lru_cache(maxsize=2)
 def services_by_address(facts: Facts) -> Mapping[IPAddress, Sequence[str]]:
     """Return the Services that use each IP."""
-    services: dict[IPAddress, list[str]] = {}
-    for service in facts.visible_services:
-        if service.spec.type != "LoadBalancer":
-            continue
-        for address in assigned_ips(service):
-            services.setdefault(address, []).append(service.key)
-    return services
+    load_balancers = [service for service in facts.visible_services if service.spec.type == "LoadBalancer"]
+    return grouped((address, service.key) for service in load_balancers for address in assigned_ips(service))
 
 
 def splits(service: Service, facts: Facts) -> Iterator[Finding]:
