@@ -24,7 +24,7 @@ from lbctl.analysis.services import reachability
 from lbctl.commands import explain_node, explain_request, hop_table, who
 from lbctl.facts import collect, environment, pending_pods, pod_ports
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names
+from lbctl.options import EXIT_BY_RESULT, EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import report_progress
 from lbctl.route_lookup import Lookup
@@ -69,14 +69,7 @@ def render(facts: Facts, service: str, namespace: str, output: str, probed: Sequ
         print(format_data(_data(explanation, facts), output))
     else:
         _print(explanation, facts, wide=output == "wide")
-    return exit_status(explanation)
-
-
-def exit_status(explanation: Explanation) -> int:
-    """Return the exit status for an explanation."""
-    if explanation.as_intended:
-        return EXIT_PROBLEM if explanation.broken else EXIT_OK
-    return EXIT_PROBLEM if explanation.certain else EXIT_ERROR
+    return EXIT_BY_RESULT[follow(explanation, facts).status]
 
 
 def _data(explanation: Explanation, facts: Facts) -> dict[str, object]:
@@ -255,7 +248,7 @@ class _Inquiry:
             for line in (sentence, *stale_caches(facts.statuses), *key_mismatches(facts.statuses)):
                 print(format_message(line))
             explain_request.show(path, survey, wide=output == "wide")
-        return explain_request.EXIT[path.status]
+        return EXIT_BY_RESULT[path.status]
 
     def _show_ip(self, facts: Facts) -> int:
         """Print the explanations of the Services that have the IP, or else what is known about it."""
@@ -265,7 +258,7 @@ class _Inquiry:
             return EXIT_PROBLEM if usage.known and not usage.node else EXIT_ERROR
         explained = self._explained(facts, usage.services)
         self._print_services(facts, [], explained)
-        statuses = {exit_status(explanation) for explanation in explained}
+        statuses = {EXIT_BY_RESULT[follow(explanation, facts).status] for explanation in explained}
         return EXIT_PROBLEM if EXIT_PROBLEM in statuses else max(statuses)
 
     def _print_services(self, facts: Facts, sentences: Sequence[str], explained: Sequence[Explanation]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from config.text import LINE_MAX
 from lbctl.analysis.findings import by_severity
@@ -11,12 +10,9 @@ from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests.path import RequestPath
 from lbctl.analysis.requests.results import some
 from lbctl.commands import hop_table
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM
 from lbctl.output.formats import format_message
 from lbctl.output.shell import pasteable
 from lbctl.routes.model import IngressRoute, Survey
-
-EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "PARTIAL": EXIT_OK}
 
 
 def sentence(survey: Survey, backend: str = "") -> str:

@@ -31,7 +31,13 @@ from lbctl.commands.who import look_up
 from lbctl.facts import environment, pod_ports
 from lbctl.facts.collect import collect_facts
 from lbctl.facts.model import Facts, parse_ips
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, complete_names, duration_s
+from lbctl.options import (
+    EXIT_BY_RESULT,
+    CommandError,
+    add_common_flags,
+    complete_names,
+    duration_s,
+)
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
 from lbctl.route_lookup import Lookup
@@ -43,8 +49,6 @@ from metallb_py.kube.client import KubeClient
 TIMEOUT_S: Final = 4.0
 """A router reports a host as unreachable after 3 s."""
 TIMEOUT_MAX_S: Final = 60.0
-_EXIT: Final = {"FAIL": EXIT_PROBLEM, "UNKNOWN": EXIT_ERROR, "WARN": EXIT_OK, "OK": EXIT_OK}
-"""The exit status of each result, the worst first."""
 _UDP_WORDS: Final = {Outcome.ACCEPTED: "answered", Outcome.SILENT: "no reply"}
 
 
@@ -133,11 +137,11 @@ def run(
         if report is not None:
             data["request"] = report.as_data()
         print(format_data(data, options.output))
-        return _EXIT[worst.status]
-    for text in unread:
-        print(format_message(f"not checked: cannot read {text}"))
-    _print_results(worst, results, report)
-    return _EXIT[worst.status]
+    else:
+        for text in unread:
+            print(format_message(f"not checked: cannot read {text}"))
+        _print_results(worst, results, report)
+    return EXIT_BY_RESULT[worst.status]
 
 
 def _survey(lookup: Lookup, facts: Facts) -> Survey | None:
@@ -209,7 +213,7 @@ class _Prober:
         for expected in targets_or_verdict:
             update(f"lbctl probe: probing {expected.address}")
             results.append(self.examine(expected))
-        worst_first = list(_EXIT)
+        worst_first = list(EXIT_BY_RESULT)
         worst = min(results, key=lambda result: worst_first.index(result.verdict.status))
         return worst.verdict, results
 

@@ -14,7 +14,7 @@ from lbctl.analysis.outages import availability
 from lbctl.analysis.overview import Overview, explanations, overview
 from lbctl.facts import collect, connect, installation
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, finite_duration_s
+from lbctl.options import EXIT_BY_RESULT, EXIT_OK, EXIT_PROBLEM, CommandError, add_common_flags, finite_duration_s
 from lbctl.output.formats import format_data, format_message, format_table
 from lbctl.output.terminal import colour_status, progress
 from lbctl.rollout_wait import POLL_S, RolloutWait
@@ -57,13 +57,7 @@ def render(facts: Facts, output: str, *, after_rollout: bool = False) -> int:
         _print(state, wide=True)
     else:
         _print(state.without_repeats(), wide=False)
-    return _exit_status(state)
-
-
-def _exit_status(state: Overview) -> int:
-    if state.findings:
-        return EXIT_PROBLEM
-    return EXIT_ERROR if state.unknown else EXIT_OK
+    return EXIT_BY_RESULT[state.summary[0]]
 
 
 def _print(state: Overview, *, wide: bool) -> None:
@@ -163,7 +157,8 @@ def choose_settled(samples: Iterable[Facts]) -> Facts:
     for facts in samples:
         if facts.is_absent:
             return facts
-        if _exit_status(_state(facts, after_rollout=True)) != EXIT_OK:
+        state = _state(facts, after_rollout=True)
+        if state.findings or state.unknown:
             continue
         is_testing = any(status.steering and status.steering.untested for status in facts.speakers.values())
         if not is_testing and not availability.warnings(facts):

@@ -19,9 +19,9 @@ from lbctl.commands import diff, outage_table
 from lbctl.facts import collect
 from lbctl.facts.model import STATUS, Facts
 from lbctl.options import (
+    EXIT_BY_RESULT,
     EXIT_ERROR,
     EXIT_OK,
-    EXIT_PROBLEM,
     CommandError,
     add_common_flags,
     complete_names,
@@ -52,34 +52,33 @@ def render_forecast(predicted: Forecast, limit_s: float | None, output: str) -> 
     status = EXIT_ERROR if predicted.gaps else EXIT_OK
     verdict = ""
     if limit_s is not None:
-        status, verdict = _verdict(predicted, limit_s)
+        level, summary = _verdict(predicted, limit_s)
+        status = EXIT_BY_RESULT[level]
+        verdict = f"{level}  {summary}"
     if output in {"json", "yaml"}:
         print(format_data(outage_table.as_data(predicted), output))
         if verdict and status != EXIT_OK:
-            print(format_message(verdict), file=sys.stderr)
+            print(format_message(f"{verdict}."), file=sys.stderr)
         return status
     print("\n".join(outage_table.lines(predicted, wide=output == "wide")))
     count = not_checked.count(outage_table.unchecked(predicted))
     if verdict or count:
-        result = verdict.removesuffix(".") or f"{len(predicted.rows)} outages predicted"
+        result = verdict or f"{len(predicted.rows)} outages predicted"
         print(colour_status(format_message(f"{result}{count}.")))
     return status
 
 
-def _verdict(predicted: Forecast, limit_s: float) -> tuple[int, str]:
+def _verdict(predicted: Forecast, limit_s: float) -> tuple[str, str]:
     above = [str(row.subject) for row in predicted.rows if row.loss.outage.exceeds(limit_s)]
     if above:
-        return (
-            EXIT_PROBLEM,
-            f"FAIL  The outage may exceed {limit_s:g} s for {join_limited(above, outage_table.SUBJECTS_SHOWN)}.",
-        )
+        return "FAIL", f"The outage may exceed {limit_s:g} s for {join_limited(above, outage_table.SUBJECTS_SHOWN)}"
     outages = [row.loss.outage for row in predicted.rows]
     has_subjects = any(row.subject.kind is not Kind.DNS for row in predicted.rows)
     if predicted.gaps or UNKNOWN in outages:
-        return EXIT_ERROR, f"UNKNOWN  Too little is known to rule out an outage of more than {limit_s:g} s."
+        return "UNKNOWN", f"Too little is known to rule out an outage of more than {limit_s:g} s"
     if not has_subjects:
-        return EXIT_ERROR, "UNKNOWN  There is no LoadBalancer Service or Ingress to judge. Check the namespace and the context."
-    return EXIT_OK, f"OK  No predicted outage exceeds {limit_s:g} s."
+        return "UNKNOWN", "There is no LoadBalancer Service or Ingress to judge. Check the namespace and the context"
+    return "OK", f"No predicted outage exceeds {limit_s:g} s"
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
