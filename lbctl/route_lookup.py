@@ -8,7 +8,7 @@ from lbctl.client_probe.request import resolve
 from lbctl.facts.api import with_events_of
 from lbctl.facts.model import Facts
 from lbctl.options import CommandError, credentials
-from lbctl.routes import survey
+from lbctl.routes import read, survey
 from lbctl.routes.model import Survey
 from lbctl.routes.url import parse_url
 from lbctl.subjects import ROUTING_KINDS, Kind, Subject
@@ -42,7 +42,7 @@ class Lookup:
         namespace = self._namespace or credentials(self._options).namespace() or "default"
         if self.url is not None:
             facts = await survey.with_pods(client, facts)
-            self.survey = await survey.of_url(client, namespace, self.url, self.resolved, facts)
+            self.survey = survey.of_request(await read.routing(client, namespace), self.url, self.resolved, facts)
         else:
             given_namespace, _, name = self.subject.name.rpartition("/")
             namespace = given_namespace or namespace

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from config.text import MESSAGE_MAX, sanitize
 from controller.gateways.observe import GATEWAYS
 from controller.speaker_state import speaker_running
+from lbctl.documents.trees import objects_at
 from lbctl.facts.model import Announcement, Daemon, Event, Facts, NamespacedFacts, ReadFailure, Transition
 from lbctl.facts.rollout import REVISION_LABEL, component_of, owner_of
 from metallb_py.kube import resources
@@ -217,7 +218,8 @@ def parse_daemon(pod: Mapping[str, Any]) -> Daemon | None:
     component = component_of(labels)
     if not component or status.get("phase") in {"Succeeded", "Failed"}:
         return None
-    container = _container_named(component, spec)
+    containers = {container.get("name"): container for container in objects_at(spec, "containers")}
+    container = containers.get(component, {})
     changed_at = metadata.get("deletionTimestamp") or metadata.get("creationTimestamp")
     variables = {variable.get("name"): variable.get("value") for variable in container.get("env") or ()}
     return Daemon(
@@ -265,11 +267,6 @@ def is_ready(status: Mapping[str, Any]) -> bool:
     conditions = status.get("conditions") or ()
     states = {condition.get("type"): condition.get("status") for condition in conditions}
     return states.get("Ready") == "True"
-
-
-def _container_named(name: str, spec: Mapping[str, Any]) -> Mapping[str, Any]:
-    containers = spec.get("containers") or ()
-    return next((container for container in containers if container.get("name") == name), {})
 
 
 def _status_port(container: Mapping[str, Any]) -> int:
@@ -323,11 +320,9 @@ def _describe_exit(container: str, termination: Mapping[str, Any]) -> str:
 
 def _meant_for(spec: Mapping[str, Any]) -> str:
     """Return the node to which the DaemonSet controller has pinned a Pod."""
-    affinity = spec.get("affinity") or {}
-    node_affinity = affinity.get("nodeAffinity") or {}
-    required = node_affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
-    for term in required.get("nodeSelectorTerms") or ():
-        for requirement in term.get("matchFields") or ():
+    required = "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+    for term in objects_at(spec, f"{required}.nodeSelectorTerms"):
+        for requirement in objects_at(term, "matchFields"):
             if requirement.get("operator") == "In" and requirement.get("values"):
                 return str(requirement["values"][0])
     return ""

@@ -12,13 +12,12 @@ from typing import Any, Final
 
 import yaml
 
-from config.kinds.meta import ObjectMeta
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.facts import rollout
 from lbctl.facts.model import Environment, Facts, PodInfo, ReadFailure, Rollout
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound
-from metallb_py.kube.objects import ConfigMap, RawObject, key_of
+from metallb_py.kube.objects import ConfigMap, RawObject
 from metallb_py.kube.resources import CONFIG_MAPS, PODS
 
 KUBE_PROXY: Final = ("kube-system", "kube-proxy")
@@ -54,7 +53,7 @@ def parse_pod(pod: RawObject) -> PodInfo:
         arguments += container.get("command") or ()
         arguments += container.get("args") or ()
     return PodInfo(
-        key=key_of(ObjectMeta(name=pod.metadata.name, namespace=pod.metadata.namespace)),
+        key=pod.key,
         uid=pod.uid,
         version=pod.version,
         node=str(spec.get("nodeName") or ""),
@@ -107,7 +106,7 @@ async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> F
     environment = Environment(
         pods=pods,
         proxy=None if proxy is None else _settings(proxy),
-        has_legacy_config=None if legacy is None else _has_config(legacy),
+        has_legacy_config=None if legacy is None else "config" in (legacy.data or {}),
         rollouts=rollouts,
     )
     return replace(facts, environment=environment, read_failures=(*facts.read_failures, *read_failures))
@@ -115,10 +114,6 @@ async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> F
 
 def _reason(error: KubeError) -> str:
     return "permission denied" if isinstance(error, Forbidden) else sanitize(error.message, MESSAGE_MAX)
-
-
-def _has_config(legacy: ConfigMap) -> bool:
-    return "config" in (legacy.data or {})
 
 
 def _settings(proxy: ConfigMap) -> Mapping[str, Any]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -128,12 +128,13 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
         raise OSError(errno.ELOOP, f"kustomizations are nested too deeply: more than {MAX_DEPTH} levels", str(path))
     layers = _layers(folder)
     targets = [target for source, layer in layers for target in patches.targets(layer, source)]
+    own_patches = [patch for source, layer in layers for patch in patches.of_kustomization(layer, source)]
     # kustomize applies the outer kustomization last, so its namespace wins and its patches come after these.
     file = replace(
         parent,
         path=path,
         namespace=parent.namespace or at(kustomization, "namespace", ""),
-        patched=(*_patches(layers), *parent.patched),
+        patched=(*own_patches, *parent.patched),
         via=(*parent.via, real(path)),
         altered=parent.altered or any(_alters_all(layer, is_component=source != folder) for source, layer in layers),
         targets=(*targets, *parent.targets),
@@ -177,11 +178,6 @@ def _layers(folder: Path) -> list[tuple[Path, Mapping[str, Any]]]:
         _, kustomization = _kustomization(source)
         layers.append((source, kustomization))
     return layers
-
-
-def _patches(layers: Iterable[tuple[Path, Mapping[str, Any]]]) -> Iterator[patches.Patch]:
-    for source, kustomization in layers:
-        yield from patches.of_kustomization(kustomization, source)
 
 
 def _alters_all(kustomization: Mapping[str, Any], *, is_component: bool) -> bool:

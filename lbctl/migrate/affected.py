@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import base64
-import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Any, Final, NamedTuple, TypeVar
 
 from config import eligibility
@@ -18,6 +16,7 @@ from config.kinds.l2_advertisement import L2Advertisement
 from config.model import EXCLUDE_LABEL, Config, IPAddress, ObjectRef, Peer, PoolName
 from config.rules import LEGACY_PREFIX, METALLB_PREFIX
 from lbctl.documents.trees import at, metadata_map, objects_at, reference
+from lbctl.facts.model import parse_ips
 from lbctl.migrate.installed import Component
 
 T = TypeVar("T")
@@ -150,20 +149,12 @@ def _annotation(service: Object, name: str) -> str | None:
 
 
 def _assigned_ips(service: Object) -> tuple[IPAddress, ...]:
-    return _valid_ips(at(ingress, "ip", "") for ingress in objects_at(service, "status.loadBalancer.ingress"))
+    return parse_ips(at(ingress, "ip", "") for ingress in objects_at(service, "status.loadBalancer.ingress"))
 
 
 def _requested_ips(service: Object) -> tuple[IPAddress, ...]:
     request = _annotation(service, "loadBalancerIPs") or at(service, "spec.loadBalancerIP", "")
-    return _valid_ips(request.split(","))
-
-
-def _valid_ips(texts: Iterable[str]) -> tuple[IPAddress, ...]:
-    addresses = []
-    for text in texts:
-        with contextlib.suppress(ValueError):
-            addresses.append(ip_address(text.strip()))
-    return tuple(addresses)
+    return parse_ips(entry.strip() for entry in request.split(","))
 
 
 def _possible_pools(service: Object, config: Config) -> list[PoolName]:

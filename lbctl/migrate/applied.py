@@ -49,7 +49,7 @@ def switch(
     """Return the commands that replace this DaemonSet's installation, and keep the controller's `tolerations`."""
     kubectl = _kubectl(connection)
     file = saved_file(speakers)
-    folder = _kustomization(install)
+    folder = "manifests/" if install.is_recommended else "manifests/overlays/basic"
     commands: list[str] = [shell_text("lbctl migrate save {}", [file, *words_for("lbctl", connection)])]
     if LAST_APPLIED not in metadata_map(speakers, "annotations"):  # Without it, kubectl would remove none of MetalLB's fields.
         commands.append(shell_text("{} apply set-last-applied --create-annotation -f {}", kubectl, file))
@@ -120,10 +120,6 @@ def as_manifest(live: Object) -> dict[str, Any]:
 def saved_file(speakers: Object) -> str:
     """Return a name that differs between clusters, and stays the same during the migration."""
     return f"metallb-rollback-{at(speakers, 'metadata.uid', '')[:8]}.yaml"
-
-
-def _kustomization(install: Target) -> str:
-    return "manifests/" if install.is_recommended else "manifests/overlays/basic"
 
 
 def _kubectl(connection: Mapping[str, str]) -> str:

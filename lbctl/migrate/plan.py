@@ -358,7 +358,7 @@ def _nodes(documents: Iterable[Object], compiled: Compiled) -> Iterator[Step]:
     node_by_address = node_addresses.owners(addresses.items())
     for pool in compiled.config.pools.values():
         for address, node in node_by_address.items():
-            if any(address in ip_range for ip_range in pool.ranges):
+            if address in pool:
                 text = f"contains {address}, an IP of node {node}, which is no longer assigned to Services"
                 yield step(Section.AFTER, ObjectRef("IPAddressPool", "", pool.name), "spec.addresses", text, "remove it")
 

@@ -9,9 +9,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from config.problem import Problem, Severity
 from config.rules import DIFFERENT_PODS
-from lbctl.documents.trees import metadata_map
+from lbctl.documents.trees import at, metadata_map
 from lbctl.migrate.reading import FieldReader, reader_for
 from lbctl.migrate.writing import Document
 from lbctl.output.shell import shell_text
@@ -60,13 +59,10 @@ def read(documents: Sequence[Document]) -> Iterable[FieldReader]:
         service.ignore("spec")
         for theirs, value in metadata_map(document, "annotations").items():
             _annotation(service, theirs, value)
-        spec = document.get("spec")
-        wanted = ""
-        if isinstance(spec, Mapping):
-            wanted = str(spec.get("loadBalancerClass") or "")
+        wanted = at(document, "spec.loadBalancerClass", "")
         if wanted.startswith(CLASSES):
             remedy = f"start controller and speakers with --lb-class={wanted}, or recreate the Service without it"
-            service.notes.append(_note(service, "spec.loadBalancerClass", f"{wanted} belongs to another load balancer", remedy))
+            service.warn("spec.loadBalancerClass", f"{wanted} belongs to another load balancer", remedy, "annotation")
         yield service
 
 
@@ -80,13 +76,9 @@ def _annotation(service: FieldReader, theirs: str, value: str) -> None:
         switched_on = ours == DIFFERENT_PODS and value in GO_TRUE  # We accept only one spelling.
         text = "true" if switched_on else value
         words = ("-n", service.ref.namespace or "default", service.ref.name, f"{ours}={text}")
-        service.notes.append(_note(service, path, f"corresponds to {ours}", shell_text("kubectl annotate service {}", words)))
+        service.warn(path, f"corresponds to {ours}", shell_text("kubectl annotate service {}", words), "annotation")
     elif theirs == "kube-vip.io/egress" and value in GO_TRUE:
         message = "has no equivalent, so the Pods' outgoing connections no longer come from the Service's IP"
         service.warn(path, message, "use your CNI's egress gateway, or keep kube-vip for this Service")
     elif FOREIGN_KEY.match(theirs) and not theirs.startswith(STATUS_KEYS):
         service.skip(path)
-
-
-def _note(service: FieldReader, path: str, message: str, remedy: str) -> Problem:
-    return Problem(service.ref, path, "annotation", message, remedy, severity=Severity.WARNING)

@@ -16,6 +16,7 @@ Document = Mapping[str, Any]
 INVALID_NAME_CHARACTERS: Final = re.compile(r"[^a-z0-9.-]+")
 NAME_MAX: Final = 200
 EMPTY: Final[tuple[Any, ...]] = ("", None, [], {})
+"""The values that are left out. False and 0 count as set."""
 
 
 @dataclass(slots=True)
@@ -41,7 +42,7 @@ class ResourceWriter:
                 "apiVersion": f"{GROUP}/{KINDS[kind].storage.name}",
                 "kind": kind,
                 "metadata": {"name": free, "namespace": self.namespace},
-                "spec": {name: value for name, value in spec.items() if _is_set(value)},
+                "spec": {name: value for name, value in spec.items() if value not in EMPTY},
             }
         )
         return free
@@ -49,11 +50,6 @@ class ResourceWriter:
     def pool(self, name: str, addresses: Iterable[str], **more: Any) -> str:
         """Add an IPAddressPool; `more` are further fields of its spec."""
         return self.add("IPAddressPool", name, {"addresses": [address_range(entry) for entry in addresses], **more})
-
-
-def _is_set(value: Any) -> bool:
-    """Return whether a field is neither None nor empty. False and 0 count as set."""
-    return value not in EMPTY
 
 
 def address_range(text: str) -> str:

@@ -39,7 +39,7 @@ async def of_object(client: KubeClient, kind: str, namespace: str, name: str) ->
         CommandError: it could not be read.
     """
     resources, reduce = _KINDS[kind]
-    raw = await read.named_in_any(client, resources, namespace, name)
+    raw = await read.named(client, resources, namespace, name)
     if raw is None:
         return None
     subject = reduce(raw)
@@ -54,13 +54,8 @@ async def of_object(client: KubeClient, kind: str, namespace: str, name: str) ->
     return Survey(routing, (subject,), tuple(routes), all_listeners=True)
 
 
-async def of_url(client: KubeClient, namespace: str, url: Url, resolved: tuple[str, ...], facts: Facts | None = None) -> Survey:
-    """Return the survey of a URL whose host has these IPs. The facts should have the environment."""
-    return of_request(await read.routing(client, namespace), url, resolved, facts or Facts())
-
-
 def of_request(routing: Routing, url: Url, resolved: tuple[str, ...], facts: Facts) -> Survey:
-    """Like of_url(), for routes that have been read."""
+    """Return the survey of a URL whose host has these IPs. The facts should have the environment."""
     choice = selection.choose(url, resolved, routing, facts)
     survey = Survey(routing) if choice.route is None else of_routes(routing, choice.route)
     return replace(survey, url=url, resolved=resolved, doubts=choice.doubts, miss=choice.miss, elsewhere=choice.elsewhere)

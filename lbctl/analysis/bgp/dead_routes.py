@@ -14,7 +14,6 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services.announcements import Announcers, bgp_reports, speaker_state
 from lbctl.facts.model import Facts
-from lbctl.route_failover_command import lacking
 from speaker.bgp.peers.neighbors import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
 
 _TIMERS: Final = f"Or use BFD, or set the BGPPeer's spec.holdTime to {RECOMMENDED_HOLD_TIME_S}s."
@@ -45,7 +44,7 @@ def slow_peers(facts: Facts) -> Iterator[Finding]:
         until = f"until the hold timer expires, up to {hold_s:g} s" if hold_s < math.inf else "indefinitely, as holdTime is 0"
         text = f"BGPPeer {peer.name} has no BFD{' that is up' if peer.bfd_profile else ''}: a dead node's routes stay {until}"
         of_router = route_failover.asn_obstacle(peer, facts)
-        if not is_annotated or lacking(config, peer):
+        if not is_annotated or route_failover.lacking(config, peer):
             advice = route_failover.advice(peer, facts)
             yield Finding("LB066", text, f"{advice} {_TIMERS}" if advice else "")
         elif of_router:

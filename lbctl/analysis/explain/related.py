@@ -122,7 +122,8 @@ def _related(explanation: Explanation, facts: Facts) -> Iterator[Cause]:
     announcing = announcers(explanation.service, facts).nodes
     suspects = _suspects(explanation, facts)
     shown = Counter[str]()
-    for finding in _doctors_findings(facts):
+    reported = [finding for result in checks.run_checks(facts) for finding in (*result.findings, *result.warnings)]
+    for finding in dict.fromkeys(reported):
         if finding.code in failures or shown[finding.code] >= SHOWN_MAX:
             continue
         explains_missing_speaker = finding.explains(Symptom.SPEAKER_MISSING) and _concerns(finding, suspects)
@@ -135,15 +136,6 @@ def _related(explanation: Explanation, facts: Facts) -> Iterator[Cause]:
             continue
         yield label, finding
         shown[finding.code] += 1
-
-
-def _doctors_findings(facts: Facts) -> list[Finding]:
-    """Return the distinct failures and warnings of all checks."""
-    findings: list[Finding] = []
-    for result in checks.run_checks(facts):
-        findings += result.findings
-        findings += result.warnings
-    return list(dict.fromkeys(findings))
 
 
 def _concerns(finding: Finding, suspects: frozenset[str] | None) -> bool:

@@ -13,13 +13,13 @@ from typing import Final
 
 import msgspec
 
-from config import node_addresses
 from config.compile import compile_config
 from config.cross_validation import BASIC_AUTH, PasswordSecret, ValidationContext
 from config.kinds import ConfigObject
 from config.model import Config, InterfaceName, IPAddress, NodeName, ObjectRef, Peer, PeerName, ServiceKey
 from config.problem import Problem, Severity
 from config.selectors import selects
+from lbctl.analysis.nodes.node_addresses import ips_of
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.facts.model import Facts, labels_of
 from lbctl.grouping import grouped
@@ -228,13 +228,11 @@ def _reported_fallbacks(node: str, facts: Facts) -> list[str]:
 
 def _site(view: objects.Node, lb_namespace: str) -> NodeFacts:
     """Return the BGP facts in a Node object."""
-    addresses = view.status.addresses or ()
-    internal = ((entry.type, entry.address) for entry in addresses if entry.type == "InternalIP")
     return NodeFacts(
         node=NodeName(view.metadata.name),
         namespace=lb_namespace,
         labels=view.metadata.labels or {},
-        node_addresses=node_addresses.read(internal),
+        node_addresses=ips_of(view, "InternalIP"),
     )
 
 
