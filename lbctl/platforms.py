@@ -11,14 +11,13 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from lbctl.documents.trees import at, metadata_map
+from lbctl.documents.trees import Object, at, metadata_map
 from metallb_py.kube.objects import Node
 
-Object = Mapping[str, Any]
 Version = tuple[int, int]
 PodImages = Iterable[tuple[str, Sequence[str]]]
 """The name of each Pod, with its images."""

@@ -8,6 +8,8 @@ from typing import Any, TypeVar
 from config.model import ObjectRef
 
 T = TypeVar("T")
+Object = Mapping[str, Any]
+"""A Kubernetes object, or a mapping in one."""
 
 
 def reference(document: Any) -> ObjectRef:

@@ -15,12 +15,11 @@ from config.kinds.bgp_peer import BGPPeer
 from config.kinds.l2_advertisement import L2Advertisement
 from config.model import EXCLUDE_LABEL, Config, IPAddress, ObjectRef, Peer, PoolName
 from config.rules import LEGACY_PREFIX, METALLB_PREFIX
-from lbctl.documents.trees import at, metadata_map, objects_at, reference
+from lbctl.documents.trees import Object, at, metadata_map, objects_at, reference
 from lbctl.facts.model import parse_ips
 from lbctl.migrate.installed import Component
 
 T = TypeVar("T")
-Object = Mapping[str, Any]
 IGNORE_EXCLUDE_LABEL: Final = "speaker.ignoreExcludeLB"
 ACCEPT_INCOMING: Final = "frr-k8s.frrk8s.frr.acceptIncomingBGPConnections"
 

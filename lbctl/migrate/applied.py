@@ -12,14 +12,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from config.model import ObjectRef
-from lbctl.documents.trees import at, metadata_map, objects_at, reference
+from lbctl.documents.trees import Object, at, metadata_map, objects_at, reference
 from lbctl.migrate.target import Target
 from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.advice import words_for
 from lbctl.output.shell import shell_text
 from lbctl.platforms import Platform
 
-Object = Mapping[str, Any]
 LOCAL_IMAGE: Final = "localhost/metallb-py"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _SET_BY_KUBERNETES: Final = (LAST_APPLIED, "deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation")

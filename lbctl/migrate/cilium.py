@@ -13,9 +13,9 @@ import msgspec
 
 from config.kinds.meta import LabelSelector
 from config.selectors import compile_selector, matches
-from lbctl.documents.trees import metadata_map
+from lbctl.documents.trees import Object, metadata_map
 from lbctl.migrate.reading import FieldReader, by_kind
-from lbctl.migrate.writing import Document, ResourceWriter, seconds, selectors, without_ends
+from lbctl.migrate.writing import ResourceWriter, seconds, selectors, without_ends
 
 GROUP: Final = "cilium.io"
 KIND_PREFIXES: Final = ("CiliumLoadBalancer", "CiliumL2", "CiliumBGP")
@@ -33,13 +33,13 @@ Peers = list[tuple[str, Mapping[str, Any]]]
 """A peer's name and its advertisement selector, once per address family."""
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     in_group = str(document.get("apiVersion", "")).startswith(f"{GROUP}/")
     return in_group and str(document.get("kind", "")).startswith(KIND_PREFIXES)
 
 
-def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
+def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     for pool in by_kind(documents, "CiliumLoadBalancerIPPool"):
         _pool(pool, writer)

@@ -16,10 +16,10 @@ from config.model import Pool
 from config.problem import Problem, Severity
 from config.rules import HOST_BITS
 from lbctl.documents import placeholders
-from lbctl.documents.trees import is_well_formed, reference
+from lbctl.documents.trees import Object, is_well_formed, reference
 from lbctl.migrate import cilium, kube_vip, legacy_metallb, openelb, purelb, services
 from lbctl.migrate.reading import NO_COUNTERPART
-from lbctl.migrate.writing import Document, ResourceWriter
+from lbctl.migrate.writing import ResourceWriter
 
 FORMATS: Final = {
     "MetalLB": legacy_metallb,
@@ -35,19 +35,19 @@ FORMATS: Final = {
 class Converted:
     """The resources to apply, notes on what could not be converted, and the number of recognized documents."""
 
-    documents: tuple[Document, ...]
+    documents: tuple[Object, ...]
     notes: tuple[Problem, ...]
     known: int
     pools: tuple[Pool, ...]
     """The valid ones among the resources."""
 
 
-def product(document: Document) -> str:
+def product(document: Object) -> str:
     """Return the name of the product that a document configures; empty if it is unknown."""
     return next((name for name, converter in FORMATS.items() if converter.can_convert(document)), "")
 
 
-def converted(documents: Sequence[Document], namespace: str) -> Converted:
+def converted(documents: Sequence[Object], namespace: str) -> Converted:
     """Return the equivalent resources for this namespace."""
     writer = ResourceWriter(namespace)
     notes = [_malformed(document) for document in documents if not is_well_formed(document)]
@@ -72,18 +72,18 @@ def converted(documents: Sequence[Document], namespace: str) -> Converted:
     return Converted(tuple(written), tuple(dict.fromkeys(notes)), known + len(service_readers), pools)
 
 
-def _kind_order(document: Document) -> int:
+def _kind_order(document: Object) -> int:
     """Sort resources as STRUCTS lists their kinds, and any others last."""
     kinds = list(STRUCTS)
     kind = document["kind"]
     return kinds.index(kind) if kind in kinds else len(kinds)
 
 
-def _malformed(document: Document) -> Problem:
+def _malformed(document: Object) -> Problem:
     return Problem(reference(document), "", "type", "is not a Kubernetes object", "add apiVersion, kind, metadata and spec")
 
 
-def _unsupported_kind(document: Document, name: str) -> Problem:
+def _unsupported_kind(document: Object, name: str) -> Problem:
     ref = reference(document)
     message = f"{name}'s kind {ref.kind} has no equivalent"
     return Problem(ref, "", NO_COUNTERPART, message, "it was skipped; check whether you need it", severity=Severity.WARNING)

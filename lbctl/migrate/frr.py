@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from lbctl.documents.trees import at, objects_at, reference
+from lbctl.documents.trees import Object, at, objects_at, reference
 from lbctl.migrate.installed import FRR, FRR_K8S, Component, containers
 from lbctl.migrate.steps import Section, Step, step
 from lbctl.output.shell import pasteable
 
-Document = Mapping[str, Any]
 METRICS_PAGE: Final = "docs/reference/frr-metrics.md"
 FRR_K8S_CRDS: Final = tuple(
     f"{plural}.frrk8s.metallb.io"
@@ -19,7 +18,7 @@ FRR_K8S_CRDS: Final = tuple(
 )
 
 
-def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+def losses(documents: Sequence[Object], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield what stops working, permanently or temporarily. The chart requires `migration.confirm` for the same cases."""
     external = _is_external(speakers, by_helm=by_helm)
     for document in documents:
@@ -49,12 +48,12 @@ def losses(documents: Sequence[Document], speakers: Component, *, by_helm: bool)
             yield step(Section.DURING, speakers.ref, "", text, remedy)
 
 
-def has_frr_k8s_sessions(documents: Sequence[Document], speakers: Component) -> bool:
+def has_frr_k8s_sessions(documents: Sequence[Object], speakers: Component) -> bool:
     """Return whether frr-k8s holds BGP sessions for these speakers."""
     return speakers.bgp_mode == FRR_K8S and _has_peers(documents)
 
 
-def _has_peers(documents: Sequence[Document]) -> bool:
+def _has_peers(documents: Sequence[Object]) -> bool:
     return any(document.get("kind") == "BGPPeer" for document in documents)
 
 
@@ -66,7 +65,7 @@ def _is_external(speakers: Component, *, by_helm: bool) -> bool:
     return by_helm or namespace != speakers.ref.namespace
 
 
-def bfd_ports(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+def bfd_ports(documents: Sequence[Object], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield the peers that lose BFD, because frr-k8s stays on a migrated node. With Helm, a bundled one does not."""
     external = _is_external(speakers, by_helm=by_helm)
     removed_by_helm = by_helm and not external
@@ -97,12 +96,12 @@ def leftovers(speakers: Component, *, by_helm: bool) -> Iterator[Step]:
         yield step(Section.AFTER, speakers.ref, "", text, remedy)
 
 
-def _is_generated(configuration: Document) -> bool:
+def _is_generated(configuration: Object) -> bool:
     node = at(configuration, "spec.nodeSelector.matchLabels", dict[str, Any]()).get("kubernetes.io/hostname")
     return reference(configuration).name == f"metallb-{node}"
 
 
-def changes(documents: Sequence[Document], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
+def changes(documents: Sequence[Object], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
     """Yield the frr-k8s DaemonSet, and the effects on metrics and on the alerting rules among the documents."""
     for document in documents:
         ref = reference(document)
@@ -122,7 +121,7 @@ def changes(documents: Sequence[Document], speakers: Component, *, by_helm: bool
         yield step(Section.AFTER, speakers.ref, "", text, f"{keep}see {METRICS_PAGE}")
 
 
-def rules(document: Document) -> list[Document]:
+def rules(document: Object) -> list[Object]:
     """Return the rules of a PrometheusRule or a Prometheus rule file."""
     groups = objects_at(document, "spec.groups") or objects_at(document, "groups")
     return [rule for group in groups for rule in objects_at(group, "rules")]

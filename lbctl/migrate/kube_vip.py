@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any, Final
 
-from lbctl.documents.trees import at, objects_at, reference
+from lbctl.documents.trees import Object, at, objects_at, reference
 from lbctl.migrate.reading import FieldReader
-from lbctl.migrate.writing import Document, ResourceWriter, without_ends
+from lbctl.migrate.writing import ResourceWriter, without_ends
 from lbctl.output.shell import pasteable
 from metallb_py.bootstrap.flags import is_on
 
@@ -34,7 +34,7 @@ PEER: Final = re.compile(r"(?:\[([^\]]*)\]|([^:]*)):?(.*)", re.DOTALL)
 """An entry of bgp_peers: an IPv6 address in brackets or an IPv4 address, and the other fields."""
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     return _pools(document) is not None or bool(_containers(document))
 
@@ -59,19 +59,19 @@ def serves_only_control_plane(container_settings: Mapping[str, str]) -> bool:
     return container_settings["cp_enable"] == "true" and container_settings["svc_enable"] != "true"
 
 
-def control_planes(document: Document) -> list[dict[str, str]]:
+def control_planes(document: Object) -> list[dict[str, str]]:
     """Return the settings() of a workload's kube-vip containers that hold the API server's IP."""
     all_settings = [_settings_of(document, container) for container in _containers(document)]
     return [container_settings for container_settings in all_settings if container_settings["cp_enable"] == "true"]
 
 
-def _settings_of(document: Document, container: Mapping[str, Any]) -> dict[str, str]:
+def _settings_of(document: Object, container: Mapping[str, Any]) -> dict[str, str]:
     variables = _environment(document, container).value
     words = [*at(container, "command", list[Any]()), *at(container, "args", list[Any]())]
     return settings(variables, list(map(str, words)))
 
 
-def _serves_no_services(document: Document) -> bool:
+def _serves_no_services(document: Object) -> bool:
     """Return whether a workload is known to hold only the API server's IP. A variable from elsewhere could change that."""
     containers = _containers(document)
     for container in containers:
@@ -83,7 +83,7 @@ def _serves_no_services(document: Document) -> bool:
     return bool(containers)
 
 
-def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
+def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     left_alone = list(filter(_serves_no_services, documents))
     yield from (FieldReader(reference(document), {}) for document in left_alone)
@@ -136,7 +136,7 @@ def _advertised_pools(pools: FieldReader, writer: ResourceWriter, interface: str
             writer.add("L2Advertisement", name, {"ipAddressPools": [name], "interfaces": interfaces})
 
 
-def _pools(document: Document) -> FieldReader | None:
+def _pools(document: Object) -> FieldReader | None:
     ref = reference(document)
     data = document.get("data")
     if ref.kind != "ConfigMap" or ref.name not in SETTINGS or not isinstance(data, Mapping):
@@ -160,13 +160,13 @@ def _pool(pools: FieldReader, scope: str, writer: ResourceWriter) -> str:
     return writer.pool(scope, [*networks, *ranges], serviceAllocation=allocation)
 
 
-def _containers(document: Document) -> list[Mapping[str, Any]]:
+def _containers(document: Object) -> list[Mapping[str, Any]]:
     """Return the kube-vip containers of a Pod, DaemonSet or Deployment."""
     containers = objects_at(document, "spec.template.spec.containers") or objects_at(document, "spec.containers")
     return [container for container in containers if IMAGE.search(at(container, "image", ""))]
 
 
-def _environment(document: Document, container: Mapping[str, Any]) -> FieldReader:
+def _environment(document: Object, container: Mapping[str, Any]) -> FieldReader:
     """Return a reader for a container's variables, with notes on the settings that it gets in other ways."""
     entries = {str(entry.get("name")): entry for entry in objects_at(container, "env")}
     variables = {name: str(entry["value"]) for name, entry in entries.items() if entry.get("value")}

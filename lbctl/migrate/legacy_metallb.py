@@ -14,9 +14,9 @@ import yaml
 from config import convert, yaml_text
 from config.compile import STRUCTS
 from config.kinds import GROUP, KINDS
-from lbctl.documents.trees import reference
+from lbctl.documents.trees import Object, reference
 from lbctl.migrate.reading import FieldReader, by_kind, reader_for
-from lbctl.migrate.writing import Document, ResourceWriter
+from lbctl.migrate.writing import ResourceWriter
 
 SECTIONS: Final = ("address-pools", "peers", "bgp-communities", "bfd-profiles")
 POOL: Final = {"auto-assign": "autoAssign", "avoid-buggy-ips": "avoidBuggyIPs"}
@@ -51,7 +51,7 @@ PROFILE: Final = {
 PROTOCOLS: Final = ("layer2", "bgp")
 
 
-def settings(document: Document) -> FieldReader | None:
+def settings(document: Object) -> FieldReader | None:
     """Return the legacy configuration in a ConfigMap, in Helm values or on its own; None if there is none."""
     data = document.get("data")
     if document.get("kind") == "ConfigMap" and isinstance(data, Mapping):
@@ -75,16 +75,16 @@ def _is_old(value: Any) -> bool:
     return any(name in value for name in SECTIONS)
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     return _group(document) == GROUP or settings(document) is not None
 
 
-def _group(document: Document) -> str:
+def _group(document: Object) -> str:
     return str(document.get("apiVersion", "")).partition("/")[0]
 
 
-def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
+def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     for document in documents:
         config = settings(document)
@@ -111,7 +111,7 @@ def _unchanged(names: Iterable[str]) -> dict[str, str]:
     return {name: name for name in names}
 
 
-def _copy(document: Document, writer: ResourceWriter) -> None:
+def _copy(document: Object, writer: ResourceWriter) -> None:
     """Add a resource of a current kind without its server-set fields; a BGPPeer is converted to the current version."""
     is_old_peer = document.get("apiVersion") == convert.OLD and document.get("kind") == "BGPPeer"
     if is_old_peer and isinstance(document.get("spec"), Mapping):

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from config.problem import Problem
-from lbctl.documents.trees import at, objects_at, reference
+from lbctl.documents.trees import Object, at, objects_at, reference
 from lbctl.gitops import limits
 from lbctl.gitops.files import load
 from lbctl.migrate.installed import Component
 from lbctl.migrate.steps import GUIDE, Section, Step, step
 
-Object = Mapping[str, Any]
 STANDARD_VARIABLES: Final = {
     "METALLB_ML_LABELS": "app=metallb,component=speaker",
     "METALLB_ML_SECRET_KEY_PATH": "/etc/ml_secret_key",

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from lbctl.documents.trees import metadata_map
+from lbctl.documents.trees import Object, metadata_map
 from lbctl.migrate.reading import FieldReader, by_kind
-from lbctl.migrate.writing import Document, ResourceWriter, seconds, selectors
+from lbctl.migrate.writing import ResourceWriter, seconds, selectors
 
 GROUPS: Final = ("network.kubesphere.io/", "network.openelb.io/")
 KINDS: Final = ("Eip", "BgpConf", "BgpPeer")
@@ -21,12 +21,12 @@ REACH: Final = "can_reach:"
 PORT: Final = 179
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     return str(document.get("apiVersion", "")).startswith(GROUPS) and document.get("kind") in KINDS
 
 
-def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
+def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     for pool in by_kind(documents, "Eip"):
         _pool(pool, writer)

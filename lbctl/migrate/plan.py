@@ -7,7 +7,7 @@ differently may both announce an IP, or draw all traffic to one node.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import product
 from typing import Any, Final
@@ -21,7 +21,7 @@ from config.problem import Problem, Severity
 from config.rules import HOST_BITS
 from lbctl import platforms
 from lbctl.documents import NO_OBJECT_REF, Document, placeholders
-from lbctl.documents.trees import at, is_well_formed, objects_at, reference
+from lbctl.documents.trees import Object, at, is_well_formed, objects_at, reference
 from lbctl.gitops import limits, values
 from lbctl.gitops.releases import Release, Tool, namespaces
 from lbctl.gitops.repository import UNREAD, is_configuration
@@ -36,7 +36,6 @@ from lbctl.options import DEFAULT_NAMESPACE
 from lbctl.output.shell import pasteable
 from lbctl.platforms import Platform
 
-Object = Mapping[str, Any]
 REGISTRY_STEP: Final = "registry"
 PATTERN: Final = frozenset("*?[")
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final
+from typing import Final
 
 from config.text import join_limited
-from lbctl.documents.trees import at, reference
+from lbctl.documents.trees import Object, at, reference
 from lbctl.migrate import applied
 from lbctl.migrate.block import Block
 from lbctl.migrate.installed import Component, components
@@ -16,7 +16,6 @@ from lbctl.migrate.steps import GUIDE, Section, Step, step
 from lbctl.output.advice import words_for
 from lbctl.output.shell import shell_text
 
-Object = Mapping[str, Any]
 STEP: Final = "unfinished"
 SHOWN: Final = 5
 

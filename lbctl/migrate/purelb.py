@@ -9,20 +9,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from lbctl.documents.trees import Object
 from lbctl.migrate.reading import FieldReader, by_kind
-from lbctl.migrate.writing import Document, ResourceWriter
+from lbctl.migrate.writing import ResourceWriter
 
 GROUP: Final = "purelb.io"
 DEFAULT: Final = "default"
 RANGES: Final = ("v4pools", "v4pool", "v6pools", "v6pool")
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     return str(document.get("apiVersion", "")).startswith(f"{GROUP}/")
 
 
-def write(documents: Sequence[Document], writer: ResourceWriter) -> Iterable[FieldReader]:
+def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[FieldReader]:
     """Write the equivalent resources; yield the readers, whose notes the caller reports."""
     interfaces: list[str] = []
     for agent in by_kind(documents, "LBNodeAgent"):

@@ -10,9 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from config.rules import DIFFERENT_PODS
-from lbctl.documents.trees import at, metadata_map
+from lbctl.documents.trees import Object, at, metadata_map
 from lbctl.migrate.reading import FieldReader, reader_for
-from lbctl.migrate.writing import Document
 from lbctl.output.shell import shell_text
 
 ADDRESSES: Final = "metallb.io/loadBalancerIPs"
@@ -47,12 +46,12 @@ def asks_for_dhcp(ips: str) -> bool:
     return not DHCP_REQUESTS.isdisjoint(ips.split(","))
 
 
-def can_convert(document: Document) -> bool:
+def can_convert(document: Object) -> bool:
     """Return whether this module converts a document."""
     return document.get("kind") == "Service" and document.get("apiVersion") == "v1"
 
 
-def read(documents: Sequence[Document]) -> Iterable[FieldReader]:
+def read(documents: Sequence[Object]) -> Iterable[FieldReader]:
     """Yield a reader for each Service, with notes on the annotations that it needs instead."""
     for document in filter(can_convert, documents):
         service = reader_for(document)

@@ -11,8 +11,8 @@ from typing import Any, Final
 import yaml
 
 from config.kinds import GROUP, KINDS
+from lbctl.documents.trees import Object
 
-Document = Mapping[str, Any]
 INVALID_NAME_CHARACTERS: Final = re.compile(r"[^a-z0-9.-]+")
 NAME_MAX: Final = 200
 EMPTY: Final[tuple[Any, ...]] = ("", None, [], {})
@@ -24,7 +24,7 @@ class ResourceWriter:
     """Collects the converted resources for the daemons' `namespace`."""
 
     namespace: str
-    documents: list[Document] = field(default_factory=list)
+    documents: list[Object] = field(default_factory=list)
     _taken: set[tuple[str, str]] = field(default_factory=set)
 
     def add(self, kind: str, name: str, spec: Mapping[str, Any]) -> str:
@@ -91,6 +91,6 @@ class Dumper(yaml.SafeDumper):
 Dumper.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile(r"^[yYnN]$"), list("yYnN"))
 
 
-def as_yaml(documents: Sequence[Document]) -> str:
+def as_yaml(documents: Sequence[Object]) -> str:
     """Return the objects as one YAML file."""
     return yaml.dump_all(documents, Dumper=Dumper, sort_keys=False)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from config.model import Requirement, Selector
-from lbctl.documents.trees import at, objects_at
+from lbctl.documents.trees import Object, at, objects_at
 from lbctl.routes import known_settings, traefik_rules
 from lbctl.routes.model import (
     CLASS_ANNOTATION,
@@ -28,7 +28,6 @@ from lbctl.routes.model import (
 )
 from metallb_py.kube.objects import Condition, RawObject
 
-Tree = Mapping[str, Any]
 _DEFAULT_CLASS: Final = "ingressclass.kubernetes.io/is-default-class"
 _MATCHES: Final = {"Exact": PathMatch.EXACT, "Prefix": PathMatch.PREFIX, "PathPrefix": PathMatch.PREFIX}
 _NEW: Final = timedelta(seconds=90)
@@ -72,7 +71,7 @@ def _ingress_rules(raw: RawObject) -> Iterator[Rule]:
         yield Rule("", "/", PathMatch.DEFAULT, (_ingress_backend(default, namespace),))
 
 
-def _ingress_backend(backend: Tree, namespace: str) -> Backend:
+def _ingress_backend(backend: Object, namespace: str) -> Backend:
     if "resource" in backend:
         return Backend(f"{namespace}/{at(backend, 'resource.name', '')}", kind=at(backend, "resource.kind", ""))
     number = at(backend, "service.port.number", 0)
@@ -92,11 +91,11 @@ def http_route(raw: RawObject) -> HTTPRoute:
     return HTTPRoute(key=raw.key, rules=tuple(_route_rules(raw)), parents=parents, unknown_settings=tuple(unknown))
 
 
-def _key(reference: Tree, namespace: str) -> str:
+def _key(reference: Object, namespace: str) -> str:
     return f"{at(reference, 'namespace', '') or namespace}/{at(reference, 'name', '')}"
 
 
-def _parent(reference: Tree, namespace: str) -> Parent:
+def _parent(reference: Object, namespace: str) -> Parent:
     kind = at(reference, "kind", "Gateway")
     return Parent(_key(reference, namespace), kind, at(reference, "sectionName", ""), at(reference, "port", 0))
 
@@ -119,11 +118,11 @@ def _route_rules(raw: RawObject) -> Iterator[Rule]:
                 yield replace(parsed, priority=priority, specificity=_specificity(match))
 
 
-def _specificity(match: Tree) -> int:
+def _specificity(match: Object) -> int:
     return 1000 * ("method" in match) + 100 * len(objects_at(match, "headers")) + 10 * len(objects_at(match, "queryParams"))
 
 
-def _needs(match: Tree) -> Iterator[str]:
+def _needs(match: Object) -> Iterator[str]:
     method = at(match, "method", "GET")
     if method != "GET":
         yield f"method {method}"
@@ -133,7 +132,7 @@ def _needs(match: Tree) -> Iterator[str]:
         yield f"query parameter {at(parameter, 'name', '')}"
 
 
-def _route_backends(rule: Tree, namespace: str) -> Iterator[Backend]:
+def _route_backends(rule: Object, namespace: str) -> Iterator[Backend]:
     for reference in objects_at(rule, "backendRefs"):
         kind = at(reference, "kind", "Service")
         group = at(reference, "group", "")
@@ -166,13 +165,13 @@ def is_in_old_group(raw: RawObject) -> bool:
     return at(raw.document, "apiVersion", "").startswith("traefik.containo.us/")
 
 
-def middleware_reference(reference: Tree, namespace: str) -> str:
+def middleware_reference(reference: Object, namespace: str) -> str:
     """Return a reference to a Middleware as namespace/name, or as name@provider."""
     name = at(reference, "name", "")
     return name if "@" in name else _key(reference, namespace)
 
 
-def _traefik_rules(route: Tree, raw: RawObject) -> Iterator[Rule]:
+def _traefik_rules(route: Object, raw: RawObject) -> Iterator[Rule]:
     backends = []
     for service in objects_at(route, "services"):
         port = at(service, "port", 0) or at(service, "port", "")
@@ -248,7 +247,7 @@ def controller_class(raw: RawObject) -> ControllerClass:
     )
 
 
-def selector(tree: Tree, path: str) -> Selector:
+def selector(tree: Object, path: str) -> Selector:
     """Parse the label selector at a path. An absent one selects everything."""
     labels = at(tree, f"{path}.matchLabels", dict[str, str]())
     requirements = [Requirement(key, "In", frozenset({value})) for key, value in labels.items()]
@@ -258,7 +257,7 @@ def selector(tree: Tree, path: str) -> Selector:
     return Selector(tuple(requirements))
 
 
-def _conditions(status: Tree, raw: RawObject) -> tuple[Condition, ...]:
+def _conditions(status: Object, raw: RawObject) -> tuple[Condition, ...]:
     """Return the conditions, except for those about an earlier version of the spec."""
     generation = raw.metadata.generation
     conditions = []
