@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from lbctl.facts import workloads
+from lbctl.facts.api import try_list
 from lbctl.facts.collect import collect_facts
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Environment, Facts, PodInfo
@@ -79,7 +80,7 @@ async def _read(client: KubeClient, facts: Facts, namespace: str) -> Application
         return Applications(ingresses, None, (*forbidden, PODS.plural), routing)
     except KubeError:
         return Applications(ingresses, None, forbidden, routing)
-    pod_settings = await _pod_settings(client) if routing.routes else None
+    pod_settings = await try_list(client, PODS.raw().reduced(parse_pod)) if routing.routes else None
     references = await survey.of_all(
         client, routing, dataclasses.replace(facts, environment=Environment(pod_settings)), namespace
     )
@@ -100,14 +101,6 @@ async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[s
         if isinstance(error, Forbidden):
             forbidden.append(resource.plural)
         return ()
-    return tuple(listing.items)
-
-
-async def _pod_settings(client: KubeClient) -> tuple[PodInfo, ...] | None:
-    try:
-        listing = await client.list_all(PODS.raw().reduced(parse_pod))
-    except KubeError:
-        return None
     return tuple(listing.items)
 
 

@@ -128,7 +128,7 @@ def judge(nodes: Sequence[Object | Node], pods: PodImages | None) -> Platform:
             has_kube_proxy = True
         elif daemon_set in _AGENTS:
             cni = _AGENTS[daemon_set]
-            versions += map(_image_version, images[:1])
+            versions += (_version(image_tag(image)) for image in images[:1])
     cni_version = min(filter(None, versions), default=None)
     lacks_kube_proxy = bool(cni) and not has_kube_proxy
     return Platform(distribution, kubernetes, cni, cni_version, lacks_kube_proxy, has_seen_pods=pods is not None)
@@ -167,10 +167,10 @@ def _runs_kube_proxy_outside_pods(distribution: Distribution, nodes: Sequence[Ob
     return distribution in {Distribution.MICROK8S, Distribution.RKE1}
 
 
-def _image_version(image: str) -> Version | None:
+def image_tag(image: str) -> str:
+    """Return the tag of an image, which may also have a digest."""
     without_digest, _, _ = image.partition("@")
-    _, _, tag = without_digest.rpartition(":")
-    return _version(tag)
+    return without_digest.rpartition(":")[2]
 
 
 def _version(text: str) -> Version | None:

@@ -172,6 +172,17 @@ async def read_daemons(client: KubeClient, lb_namespace: str) -> tuple[Daemon, .
     return _parse_all(pods.items, parse_daemon) or ()
 
 
+async def try_list(
+    client: KubeClient, resource: Resource[T], namespace: str | None = None, **selectors: str
+) -> tuple[T, ...] | None:
+    """Return the objects of a kind that a result can do without; None if they cannot be listed."""
+    try:
+        listing = await client.list_all(resource, namespace=namespace, **selectors)
+    except KubeError:
+        return None
+    return tuple(listing.items)
+
+
 def facts_of(
     by_kind: Mapping[str, tuple[Any, ...] | None], lb_namespace: str, read_failures: Iterable[ReadFailure] = ()
 ) -> Facts:

@@ -9,7 +9,7 @@ import msgspec
 
 from config.api_ip import NAME, NAME_LABEL, NAMESPACE, Status
 from config.text import MESSAGE_MAX, sanitize
-from lbctl.facts.api import is_ready
+from lbctl.facts.api import is_ready, try_list
 from lbctl.facts.daemons import TIMEOUT_S
 from lbctl.facts.environment import parse_pod
 from metallb_py.kube import port_forward
@@ -30,11 +30,8 @@ class ApiIpPod:
 
 async def read_api_ip_pods(client: KubeClient) -> list[ApiIpPod]:
     """Return the Pods; none if they cannot be listed, which environment.py reports."""
-    try:
-        pods = await client.list_all(PODS.raw(), namespace=NAMESPACE, label_selector=f"{NAME_LABEL}={NAME}")
-    except KubeError:
-        return []
-    return await asyncio.gather(*(_query(client, pod) for pod in pods.items))
+    pods = await try_list(client, PODS.raw(), NAMESPACE, label_selector=f"{NAME_LABEL}={NAME}")
+    return await asyncio.gather(*(_query(client, pod) for pod in pods or ()))
 
 
 async def _query(client: KubeClient, pod: RawObject) -> ApiIpPod:

@@ -15,12 +15,13 @@ from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
 from lbctl.documents.trees import at
+from lbctl.facts.api import try_list
 from lbctl.facts.model import Attempt, Facts, PodPort
 from lbctl.grouping import grouped
 from metallb_py.kube import port_forward
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError
-from metallb_py.kube.objects import RawObject, Service, ServicePort
+from metallb_py.kube.objects import Service, ServicePort
 from metallb_py.kube.resources import NETWORK_POLICIES, PODS
 from metallb_py.kube.transport import Request
 
@@ -100,7 +101,7 @@ async def read(
     hides_clients = web_requests and not used and service.spec.external_traffic_policy != "Local"
     if not tried or not (is_refused or hides_clients):
         return tuple(tried)
-    policies = await _policies(client, namespace)
+    policies = await try_list(client, NETWORK_POLICIES, namespace)
     results = []
     for result in tried:
         applicable = () if at(pods[result.pod], "spec.hostNetwork", default=False) else policies or ()
@@ -250,11 +251,3 @@ def _from_proxy(error: KubeError, backend: _Backend) -> Attempt:
         return Attempt.REFUSED
     connected = "dial" not in error.message and any(words in error.message for words in _NOT_HTTP)
     return Attempt.ACCEPTED if connected else Attempt.NO_RESULT
-
-
-async def _policies(client: KubeClient, namespace: str) -> tuple[RawObject, ...] | None:
-    try:
-        listing = await client.list_all(NETWORK_POLICIES, namespace=namespace)
-    except KubeError:
-        return None
-    return tuple(listing.items)

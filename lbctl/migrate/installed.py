@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from config.model import ObjectRef
 from lbctl.documents.trees import at, objects_at, reference
+from lbctl.platforms import image_tag
 
 Version = tuple[int, ...]
 COMPONENTS: Final = ("speaker", "controller")
@@ -102,8 +103,6 @@ def _is_metallb(container: Mapping[str, Any]) -> bool:
 
 def _component(document: Mapping[str, Any], container: Mapping[str, Any]) -> Component:
     image = at(container, "image", "")
-    without_digest, _, _ = image.partition("@")
-    _, _, tag = without_digest.rpartition(":")
     environment = {str(entry.get("name")): str(entry.get("value", "")) for entry in objects_at(container, "env")}
     arguments = [str(argument) for argument in at(container, "args", list[Any]())]
     node_selector = at(document, "spec.template.spec.nodeSelector", dict[str, str]())
@@ -111,7 +110,7 @@ def _component(document: Mapping[str, Any], container: Mapping[str, Any]) -> Com
         ref=reference(document),
         name=at(container, "name", ""),
         image=image,
-        version=parse_version(tag),
+        version=parse_version(image_tag(image)),
         bgp_mode=environment.get("METALLB_BGP_TYPE") or NATIVE,
         flags=_flags(arguments),
         environment=environment,

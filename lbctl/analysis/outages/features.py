@@ -33,19 +33,19 @@ class Features:
     """The speed of failure detection, and what keeps each feature from working; None if nothing does."""
 
     detection: Cause
-    slow_election: Cause | None
-    """Set if layer 2 elections take longer than the manual's limits assume."""
     no_avoidance: Weakness | None
     """For traffic steering's redirects of external IPs."""
     no_pod_redirects: Weakness | None
     no_cluster_ip_redirects: Weakness | None
     no_marks: Weakness | None
     """For fast failover, which sets Pods to not ready."""
-    narrow_scope: Weakness | None
-    """Set if fast failover covers only LoadBalancer Services."""
     steers: bool
     """Whether connection forwarding is turned on."""
-    unverified: tuple[str, ...]
+    slow_election: Cause | None = None
+    """Set if layer 2 elections take longer than the manual's limits assume."""
+    narrow_scope: Weakness | None = None
+    """Set if fast failover covers only LoadBalancer Services."""
+    unverified: tuple[str, ...] = ()
     """What is assumed to work, without evidence."""
 
 

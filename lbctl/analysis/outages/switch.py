@@ -42,8 +42,7 @@ def _metallb_election(facts: Facts) -> Cause:
 def metallb_hold_time_s(facts: Facts) -> int | None:
     """Return the hold time that MetalLB offers a BGPPeer without one; None if it is the same as ours."""
     for speaker in facts.daemons_of("speaker"):
-        without_digest, _, _ = speaker.image.partition("@")
-        version = parse_version(without_digest.rpartition(":")[2])
+        version = parse_version(platforms.image_tag(speaker.image))
         is_older = version is not None and version < _FRR_HOLD_TIME_SINCE
         if speaker.bgp_mode in {FRR, FRR_K8S} and not is_older:
             return _FRR_HOLD_TIME_S
@@ -63,14 +62,11 @@ def switched_features(facts: Facts, pods: Iterable[Pod]) -> Features:
     bypassed = Weakness(f"{platform.cni} bypasses the redirects") if platform.bypasses_redirects else None
     return Features(
         detection=Cause(limits.FAST_DETECTION) if no_steering is None else no_steering.costs(limits.PATIENT_DETECTION),
-        slow_election=None,
         no_avoidance=no_steering,
         no_pod_redirects=no_steering or bypassed,
         no_cluster_ip_redirects=no_steering or bypassed,
         no_marks=no_majority,
-        narrow_scope=None,
         steers=no_steering is None,
-        unverified=(),
     )
 
 
@@ -82,9 +78,7 @@ def _without_features(reason: Weakness, detection: Cause, slow_election: Cause |
         no_pod_redirects=reason,
         no_cluster_ip_redirects=reason,
         no_marks=reason,
-        narrow_scope=None,
         steers=False,
-        unverified=(),
     )
 
 
