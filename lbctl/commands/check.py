@@ -23,7 +23,7 @@ from lbctl.documents.placeholders import UNRESOLVED
 from lbctl.documents.trees import at, reference
 from lbctl.gitops.releases import Tool, find
 from lbctl.gitops.repository import LEFT_OUT, UNREAD, content, read, texts
-from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError
+from lbctl.options import DEFAULT_NAMESPACE, EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, CommandError, add_filename_flag
 from lbctl.output import not_checked
 from lbctl.output.formats import format_line
 
@@ -39,9 +39,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     parser.epilog = "example: lbctl check clusters/production"
     parser.add_argument("files", nargs="*", metavar="FILE", help="YAML or JSON file, directory, or - for standard input")
-    parser.add_argument(
-        "-f", "--filename", action="append", default=[], metavar="FILE", help="the same, as in kubectl (repeatable)"
-    )
+    add_filename_flag(parser, "the same, as in kubectl (repeatable)")
     parser.add_argument(
         "-n", "--namespace", help=f"namespace of metallb-py (default: that of its Helm release, else {DEFAULT_NAMESPACE})"
     )

@@ -18,7 +18,7 @@ from lbctl.facts import collect
 from lbctl.facts.api import kinds
 from lbctl.facts.model import Facts
 from lbctl.gitops import repository
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
+from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags, add_filename_flag
 from lbctl.output.formats import format_data, format_message, format_table
 from lbctl.output.shell import shell_text
 
@@ -129,14 +129,7 @@ def wrong_type(document: documents.Document) -> str:
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the arguments."""
     add_common_flags(parser, "diff -f pools.yaml")
-    parser.add_argument(
-        "-f",
-        "--filename",
-        action="append",
-        required=True,
-        metavar="FILE",
-        help="YAML or JSON file, directory, or - for standard input",
-    )
+    add_filename_flag(parser, "YAML or JSON file, directory, or - for standard input", required=True)
     parser.add_argument("--delete", action="store_true", help="preview deleting the objects instead of applying them")
 
 

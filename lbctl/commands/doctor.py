@@ -27,7 +27,7 @@ from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment, pod_ports
 from lbctl.facts.api_ip import ApiIpPod, read_api_ip_pods
 from lbctl.facts.model import Facts
-from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags
+from lbctl.options import EXIT_ERROR, EXIT_OK, EXIT_PROBLEM, add_common_flags, add_filename_flag
 from lbctl.output import not_checked
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status
@@ -130,14 +130,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add_common_flags(parser, "doctor --pre -f pools.yaml")
     parser.add_argument("-v", "--verbose", action="store_true", help="list all checks, and a finding for each node")
     parser.add_argument("--pre", action="store_true", help="run only the pre-installation checks")
-    parser.add_argument(
-        "-f",
-        "--filename",
-        action="append",
-        default=[],
-        metavar="FILE",
-        help="run the checks as if this file were applied (repeatable)",
-    )
+    add_filename_flag(parser, "run the checks as if this file were applied (repeatable)")
 
 
 def run(options: argparse.Namespace) -> int:

@@ -28,8 +28,8 @@ from lbctl.options import (
     CommandError,
     add_connection_flags,
     add_installation_flag,
+    add_timeout_flag,
     complete_names,
-    duration_s,
 )
 from lbctl.output.formats import format_message
 from lbctl.output.shell import pasteable, shell_text
@@ -61,7 +61,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     complete_names(target, "services")
     parser.add_argument("-n", "--namespace", help="namespace of both Services (default: from the kubeconfig context)")
     parser.add_argument("--force", action="store_true", help="continue even if a preflight check fails")
-    parser.add_argument("--timeout", type=duration_s, default=60.0, metavar="DURATION", help="how long to wait (default: 60s)")
+    add_timeout_flag(parser, 60.0, "how long to wait")
     add_installation_flag(parser)
     add_connection_flags(parser)
 

@@ -35,8 +35,8 @@ from lbctl.options import (
     EXIT_BY_RESULT,
     CommandError,
     add_common_flags,
+    add_timeout_flag,
     complete_names,
-    duration_s,
 )
 from lbctl.output.formats import format_data, format_message
 from lbctl.output.terminal import colour_status, progress
@@ -97,13 +97,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         default=[],
         help="port to try, such as 80 or 53/udp (repeatable; default: those of the Service)",
     )
-    parser.add_argument(
-        "--timeout",
-        type=duration_s,
-        default=TIMEOUT_S,
-        metavar="DURATION",
-        help=f"how long to wait for a connection or a response (default: {TIMEOUT_S:g}s)",
-    )
+    add_timeout_flag(parser, TIMEOUT_S, "how long to wait for a connection or a response")
 
 
 def run(

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import lru_cache
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
 
@@ -118,19 +119,19 @@ class Daemon:
 
     def argument(self, flag: str) -> str:
         """Return the value of a command-line flag: empty if unset, "true" for a boolean flag."""
-        value = ""  # The last occurrence wins.
-        for index, text in enumerate(self.arguments):
-            name, equals, attached = text.lstrip("-").partition("=")
-            if name != flag or not text.startswith("-"):
-                continue
-            following = self.arguments[index + 1 : index + 2]
-            if equals:
-                value = attached
-            elif following and not following[0].startswith("-"):
-                value = following[0]
-            else:
-                value = "true"
-        return value
+        return parse_flags(self.arguments).get(flag, "")
+
+
+def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
+    """Return the flags of a command line. One without a value is "true", and the last occurrence wins."""
+    flags = {}
+    for argument, following in pairwise((*arguments, "-")):
+        name, equals, value = argument.partition("=")
+        if not equals:
+            value = "true" if following.startswith("-") else following
+        if name.startswith("-"):
+            flags[name.lstrip("-")] = value
+    return flags
 
 
 @dataclass(frozen=True, slots=True, order=True)

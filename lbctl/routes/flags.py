@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from itertools import pairwise
 
-from lbctl.facts.model import PodInfo
+from lbctl.facts.model import PodInfo, parse_flags
 
 
 def common_flags(pods: Iterable[PodInfo]) -> Mapping[str, str]:
@@ -19,14 +18,7 @@ def common_flags(pods: Iterable[PodInfo]) -> Mapping[str, str]:
 
 @lru_cache(maxsize=32)
 def _parsed(arguments: tuple[str, ...], namespace: str) -> Mapping[str, str]:
-    flags = {}
-    for argument, following in pairwise((*arguments, "-")):
-        name, equals, value = argument.partition("=")
-        if not equals:
-            value = "true" if following.startswith("-") else following
-        if name.startswith("-"):
-            flags[name.lstrip("-").lower()] = value.replace("$(POD_NAMESPACE)", namespace)
-    return flags
+    return {name.lower(): value.replace("$(POD_NAMESPACE)", namespace) for name, value in parse_flags(arguments).items()}
 
 
 def values_of(text: str) -> list[str]:

@@ -12,16 +12,12 @@ from lbctl.analysis.outages.dead_pods import DeadPods
 from lbctl.analysis.outages.limits import Cause
 from lbctl.analysis.outages.site import Site
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
+from lbctl.output.shell import pasteable
 from lbctl.routes.model import Backend, Route
 from speaker.decide import sharing
 from speaker.decide.world import Service, TrafficPolicy
 from speaker.lost_pods import DNS_PORT
 
-_EXPLAIN: Final = {
-    "Ingress": "Run `lbctl explain ingress/NAME`.",
-    "HTTPRoute": "Run `lbctl explain httproute/NAME`.",
-    "IngressRoute": "Run `lbctl explain ingressroute/NAME`.",
-}
 _OFF_LINK: Final = Cause(
     limits.UNKNOWN,
     "failover is not checked for an IP outside the nodes' subnets (LB009)",
@@ -61,7 +57,7 @@ class NodeLoss:
 
     def of_ingress(self, ingress: Route, controllers: Sequence[ServiceKey]) -> list[Cause]:
         """Return the causes for the clients of an Ingress or another route, given the Services of its controller."""
-        remedy = _EXPLAIN[ingress.kind]
+        remedy = f"Run {pasteable('lbctl explain {}/NAME', ingress.kind.lower())}."
         if not controllers:
             return [Cause(limits.UNKNOWN, "it has no IP of this installation, or its controller is down", remedy)]
         causes = []

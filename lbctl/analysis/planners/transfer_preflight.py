@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from ipaddress import ip_network
-from typing import Final
+from ipaddress import collapse_addresses, ip_network
+from typing import Any, Final
 
 from config.model import NodeName, ServiceKey
 from config.text import join_limited
@@ -74,24 +74,18 @@ class Backend:
             ports = tuple(port for port in ports if _serves(ready, port))
         return {f"{port.protocol}/{port.port}" for port in ports}
 
-    def clients(self, ip: str) -> list[tuple[int, int]]:
-        """Return the first and last address of each source range that may connect to this IP, in order."""
+    def clients(self, ip: str) -> list[Any]:
+        """Return the networks that may connect to this IP, with adjacent ones merged."""
         listed = self.service.spec.load_balancer_source_ranges or ()
-        networks = [ip_network(text.strip(), strict=False) for text in listed]
+        networks: list[Any] = [ip_network(text.strip(), strict=False) for text in listed]
         version = ip_network(ip).version
         # kube-proxy does not filter a family for which no range is listed.
         of_family = [network for network in networks if network.version == version]
-        if not of_family:
-            of_family = [ip_network((ip, 0), strict=False)]
-        return sorted((int(network[0]), int(network[-1])) for network in of_family)
+        return list(collapse_addresses(of_family or [ip_network((ip, 0), strict=False)]))
 
-    def admits(self, ip: str, first: int, last: int) -> bool:
-        """Return whether all clients in a range may connect to this IP."""
-        first_uncovered = first
-        for start, end in self.clients(ip):
-            if start <= first_uncovered <= end:
-                first_uncovered = end + 1
-        return first_uncovered > last
+    def admits(self, ip: str, clients: Any) -> bool:
+        """Return whether all clients in a network may connect to this IP."""
+        return any(clients.subnet_of(network) for network in self.clients(ip))
 
 
 def _ready_nodes(slices: Sequence[objects.EndpointSlice]) -> set[str | None]:
@@ -151,7 +145,7 @@ def _losses(old: Backend, new: Backend, ips: Sequence[str]) -> Iterator[str]:
     for ip in ips:
         if missing := sorted(old.ports(ip) - new.ports(ip)):
             yield f"{new.key} would not serve {', '.join(missing)} on {ip}; check its spec.ports and their endpoints"
-        if not all(new.admits(ip, *clients) for clients in old.clients(ip)):
+        if not all(new.admits(ip, clients) for clients in old.clients(ip)):
             yield f"{new.key} would block some clients of {ip}; copy spec.loadBalancerSourceRanges from {old.key}"
 
 
