@@ -72,7 +72,8 @@ class Lookup:
     async def _complete(self, client: KubeClient, facts: Facts, namespace: str) -> Facts:
         if self.survey is None:
             return facts
-        self.survey = await survey.with_references(client, self.survey, namespace)
+        self.survey = await survey.with_lists(client, self.survey, namespace)
+        self.survey = await survey.with_secrets(client, self.survey)
         kinds = {named.kind for named in (*self.survey.entries, *self.survey.routes)}
         facts = await with_events_of(client, facts, sorted(kinds))
         facts = await survey.with_backends(client, facts, self.survey, namespace, web_requests=self._web_requests)

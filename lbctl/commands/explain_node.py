@@ -8,7 +8,6 @@ from dataclasses import asdict
 from lbctl.analysis.daemons.members import Member, members
 from lbctl.analysis.doctor import checks
 from lbctl.analysis.doctor.framework import CheckResult
-from lbctl.analysis.findings import Finding
 from lbctl.analysis.overview import explanations
 from lbctl.commands import services
 from lbctl.commands.service_table import format_rows, row_of
@@ -35,7 +34,8 @@ def render(facts: Facts, node: str, output: str) -> int:
     speaker = _speaker(member) if speaker_known else "Its speaker could not be read."
     sentence = f"Node {node} {announces}. {speaker}"
     results = checks.run_checks(facts)
-    failures, warnings = _findings(results, node)
+    failures = dict.fromkeys(finding for result in results for finding in result.findings if node in finding.nodes)
+    warnings = dict.fromkeys(warning for result in results for warning in result.warnings if node in warning.nodes)
     unchecked = _unchecked(results)
     if rows:
         unchecked.append("connections to its Services: `lbctl doctor` tries them")
@@ -82,13 +82,3 @@ def _unchecked(results: Sequence[CheckResult]) -> list[str]:
     """Return the gaps in the checks of the daemons. Any of them may hide a fault of this node."""
     unknown = [result for result in results if result.group == "processes" and result.status == "UNKNOWN"]
     return [f"whether {result.claim}: {'; '.join(result.not_checked)}" for result in unknown]
-
-
-def _findings(results: Sequence[CheckResult], node: str) -> tuple[list[Finding], list[Finding]]:
-    """Return the distinct failures and warnings that are about a node."""
-    failures: list[Finding] = []
-    warnings: list[Finding] = []
-    for result in results:
-        failures += [finding for finding in result.findings if node in finding.nodes]
-        warnings += [warning for warning in result.warnings if node in warning.nodes]
-    return list(dict.fromkeys(failures)), list(dict.fromkeys(warnings))

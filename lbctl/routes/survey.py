@@ -79,12 +79,7 @@ async def of_all(client: KubeClient, routing: Routing, facts: Facts, namespace: 
     survey = of_routes(routing, *routing.routes)
     if not survey.routes:
         return survey
-    return await with_config_maps(client, await _with_lists(client, survey, namespace), facts)
-
-
-async def with_references(client: KubeClient, survey: Survey, namespace: str) -> Survey:
-    """Return the survey with the objects that can keep a request from a backend."""
-    return await with_secrets(client, await _with_lists(client, survey, namespace))
+    return await with_config_maps(client, await with_lists(client, survey, namespace), facts)
 
 
 async def with_secrets(client: KubeClient, survey: Survey) -> Survey:
@@ -94,7 +89,8 @@ async def with_secrets(client: KubeClient, survey: Survey) -> Survey:
     return replace(survey, secrets={key: await _secret_exists(client, key) for key in sorted(keys - {""})})
 
 
-async def _with_lists(client: KubeClient, survey: Survey, namespace: str) -> Survey:
+async def with_lists(client: KubeClient, survey: Survey, namespace: str) -> Survey:
+    """Return the survey with the NetworkPolicies, ReferenceGrants and Middlewares."""
     policies, grants, current, former = await asyncio.gather(
         *(read.listed(client, kind, lambda raw: raw, namespace) for kind in (NETWORK_POLICIES, REFERENCE_GRANTS, *MIDDLEWARES))
     )
