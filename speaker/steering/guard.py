@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +19,7 @@ from speaker.inputs.observe import Observer
 from speaker.layer2.host.links import LinkWatch
 from speaker.steering import guard_rules
 from speaker.steering.rule_loading.job import Job
+from speaker.steering.rule_loading.kernel_support import close_table
 
 RENEW_S: Final = 2.0
 """How soon the table is back after a firewall has flushed the ruleset."""
@@ -89,7 +89,4 @@ class Guard:
 
     async def stop(self, *, replaced: bool) -> None:
         """Delete the table, unless this speaker is being `replaced`. Call it after the job has ended."""
-        with suppress(OSError):
-            if self._table.loaded and not replaced:
-                await self._table.load(Ruleset())
-        self._table.close()
+        await close_table(self._table, remove=not replaced)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -25,7 +24,7 @@ from speaker.steering.avoidance import avoid_rules
 from speaker.steering.avoidance.redirects import Backend, Redirects
 from speaker.steering.rule_loading.environment import Environment
 from speaker.steering.rule_loading.job import LONGEST_RETRY_S, Job
-from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, find_obstacle
+from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, close_table, find_obstacle
 
 RENEW_S: Final = 0.5
 """How often the table's timeout is renewed. Without renewal, as after a crash of the speaker, the rules stop matching."""
@@ -113,10 +112,7 @@ class AvoidanceKernel:
 
     async def stop(self) -> None:
         """Delete the table. Call it after the tasks have ended."""
-        with suppress(OSError):
-            if self._table.loaded:
-                await self._table.load(Ruleset())
-        self._table.close()
+        await close_table(self._table, remove=True)
 
     async def run(self) -> None:
         """Keep the nftables table that redirects connections away from failed nodes up to date, until cancelled."""

@@ -1,7 +1,8 @@
-"""Finds out whether this node's kernel accepts a kind of rules, without changing anything."""
+"""The first and the last use of an nftables table: finding out whether the kernel accepts its rules, and closing it."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
@@ -28,3 +29,11 @@ async def find_obstacle(table: NftTable, conntrack: Conntrack, sample: Ruleset, 
     except OSError as error:
         return str(error)
     return ""
+
+
+async def close_table(table: NftTable, *, remove: bool) -> None:
+    """Stop renewing a table's lease. Unless it is removed, its rules work on until that ends or the next speaker takes over."""
+    if remove and table.loaded:
+        with suppress(OSError):
+            await table.load(Ruleset())
+    table.close()

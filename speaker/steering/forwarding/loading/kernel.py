@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from config.model import InterfaceName
 from metallb_py.kernel.host import Conntrack, NftTable
-from metallb_py.kernel.netfilter.ruleset import Ruleset
 from speaker.decide.buckets import BucketSet
 from speaker.steering.forwarding.loading.loader import Loader
 from speaker.steering.forwarding.model import loader_requests
@@ -17,7 +15,7 @@ from speaker.steering.forwarding.model.tunnel import TunnelEnd
 from speaker.steering.forwarding.rules import forward_rules
 from speaker.steering.rule_loading.environment import Environment
 from speaker.steering.rule_loading.job import LONGEST_RETRY_S
-from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, find_obstacle
+from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, close_table, find_obstacle
 
 
 class ForwardingKernel:
@@ -57,10 +55,7 @@ class ForwardingKernel:
 
     async def stop(self, *, replaced: bool) -> None:
         """Delete the table, unless this speaker is being `replaced`. Then the rules work on until the next one takes over."""
-        with suppress(OSError):
-            if self._table.loaded and not replaced:
-                await self._table.load(Ruleset())
-        self._table.close()
+        await close_table(self._table, remove=not replaced)
 
 
 async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:

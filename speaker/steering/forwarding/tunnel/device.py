@@ -16,6 +16,7 @@ from metallb_py.kernel.packets import bpf, sockets
 from speaker.steering.forwarding.model.tunnel import DEVICE, PORT
 from speaker.steering.forwarding.tunnel import rules
 from speaker.steering.forwarding.tunnel.layout import Layout
+from speaker.steering.rule_loading.kernel_support import close_table
 
 ETHERNET_MTU: Final = 1500
 MODULES: Final = "vxlan, sch_ingress, cls_u32 and act_mirred"
@@ -134,10 +135,7 @@ class VxlanDevice:
         """Stop renewing the lease, and perhaps delete the tables and the device."""
         self._close_socket()
         for table in self._tables:
-            with suppress(OSError):
-                if remove and table.loaded:
-                    await table.load(Ruleset())
-            table.close()
+            await close_table(table, remove=remove)
         with suppress(OSError):
             if remove:
                 vxlan.delete_device(DEVICE)
