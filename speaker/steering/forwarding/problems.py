@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from config.text import join_limited
-from speaker.steering.forwarding.loading.kernel import ForwardingKernel
+from speaker.steering.forwarding.loading.loader import Loader
 from speaker.steering.forwarding.machine.forwarder import Forwarder
 from speaker.steering.forwarding.model.startup import ForwardingPhase
 from speaker.steering.forwarding.routing.move_readiness import MoveReadiness
@@ -36,7 +36,7 @@ class ForwardingProblems:
 
     forwarder: Forwarder
     environment: Environment
-    kernel: ForwardingKernel
+    loader: Loader
     tunnel: Tunnel
     move_readiness: MoveReadiness
 
@@ -55,11 +55,11 @@ class ForwardingProblems:
     def unsupported(self) -> str:
         """Return why kube-proxy, the kernel or the network rules forwarding out. A failed update does not: it is retried."""
         tunnel = self.tunnel.state
-        return self.environment.proxy.problem or self.kernel.problem or (tunnel.problem if tunnel.is_off else "")
+        return self.environment.proxy.problem or self.loader.obstacle or (tunnel.problem if tunnel.is_off else "")
 
     def _nftables_problem(self) -> str:
         """Return why the kernel cannot run the rules at all, or else why their updates fail."""
-        return self.kernel.problem or self.kernel.loader.problem
+        return self.loader.obstacle or self.loader.problem
 
     # Waiting, which is no fault
 

@@ -29,8 +29,7 @@ from speaker.gossip.ring_messages import Message
 from speaker.inputs.observe import Observer
 from speaker.steering.forwarding import published
 from speaker.steering.forwarding.full_conntrack import FullConntrack
-from speaker.steering.forwarding.loading.kernel import ForwardingKernel
-from speaker.steering.forwarding.loading.loader import TICK_S, Watched
+from speaker.steering.forwarding.loading.loader import TICK_S, Loader, Watched
 from speaker.steering.forwarding.machine.forwarder import Forwarder
 from speaker.steering.forwarding.machine.move_follower import Change
 from speaker.steering.forwarding.model import loader_requests
@@ -53,7 +52,7 @@ DATAGRAM_MAX: Final = 1000
 class ConnectionForwarding:
     """Keeps open connections working when their IP moves to or from this node.
 
-    Call step() after every change of the other nodes' state, and at wake_at(). Keep the tasks of `kernel` and `tunnel` running.
+    Call step() after every change of the other nodes' state, and at wake_at(). Keep the tasks of `loader` and `tunnel` running.
     Ask held_until() whether an announcement must wait for its rules, and `problems` whether forwarding works.
 
     Args:
@@ -91,12 +90,12 @@ class ConnectionForwarding:
         self._now = asyncio.get_running_loop().time
         self.forwarder = Forwarder(observer.world, plan, self._peers)
         self._state = self.forwarder.state
-        self.kernel = ForwardingKernel(environment, self._on_result)
-        """Its `loader` runs nft and reads conntrack in the background."""
+        self.loader = Loader(environment, self._on_result)
+        """It runs nft and reads conntrack in the background."""
         self.tunnel = Tunnel(observer.world, self._follow_tunnel, environment, open_tunnel)
         self._full_conntrack = FullConntrack(environment.host.read_sysctl)
         self._move_readiness = MoveReadiness(plan, self._state.neighbors)
-        self.problems = ForwardingProblems(self.forwarder, environment, self.kernel, self.tunnel, self._move_readiness)
+        self.problems = ForwardingProblems(self.forwarder, environment, self.loader, self.tunnel, self._move_readiness)
         self._inbox: deque[Message] = deque()
         self._pacing = StepPacing()
 
@@ -185,7 +184,7 @@ class ConnectionForwarding:
         """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
         can_count_packets = not self.problems.unsupported()
         # While this node is alone, its rules count the clients' packets. `hears_clients` is None until those counters are read.
-        may_hear_clients = can_count_packets and self.kernel.loader.hears_clients is not False
+        may_hear_clients = can_count_packets and self.loader.hears_clients is not False
         return self._peers.is_alone() and not may_hear_clients
 
     def draining_nodes(self) -> set[NodeName]:
@@ -213,7 +212,7 @@ class ConnectionForwarding:
         request = self.forwarder.step(self._now(), cut_off=self.is_cut_off())
         self._send()
         own_addresses = self._state.neighbors.addresses(self._observer.world.me)
-        self.kernel.loader.carry_out(request, self._to_watch(other_ips), own_addresses)
+        self.loader.carry_out(request, self._to_watch(other_ips), own_addresses)
         self._follow_loading()
         self._publish_state()
         if not self._pacing.has_backlog:
@@ -259,7 +258,7 @@ class ConnectionForwarding:
 
     def _follow_loading(self) -> None:
         """Advance the start-up phase when the rules have been loaded, or have failed to load."""
-        if self.kernel.loader.problem:
+        if self.loader.problem:
             self.forwarder.advance(PhaseEvent.UPDATES_FAIL, self._now())
         elif self._rules_are_current():
             self.forwarder.advance(PhaseEvent.RULES_COMPLETE, self._now())

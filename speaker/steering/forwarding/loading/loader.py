@@ -25,17 +25,20 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from config.model import IPAddress
+from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.host import Conntrack, NftTable
 from metallb_py.kernel.netfilter.ruleset import Ruleset
+from speaker.decide.buckets import BucketSet
 from speaker.steering.forwarding.loading.connections import Connections, Seeded
 from speaker.steering.forwarding.loading.seeding import Seeding
 from speaker.steering.forwarding.model import loader_requests
 from speaker.steering.forwarding.model.draining import POLL_INTERVAL_S
-from speaker.steering.forwarding.model.next_hops import Device, Hop, Policies, Policy
+from speaker.steering.forwarding.model.next_hops import Device, Hop, NextHops, Policies, Policy, RingHop
+from speaker.steering.forwarding.model.tunnel import TunnelEnd
 from speaker.steering.forwarding.rules import forward_rules
-from speaker.steering.rule_loading.job import Job
-from speaker.steering.rule_loading.pod_routes import PodRoutes
+from speaker.steering.rule_loading.environment import Environment
+from speaker.steering.rule_loading.job import LONGEST_RETRY_S, Job
+from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, close_table, find_obstacle
 
 TICK_S: Final = 0.5
 """How often a lease is renewed, which also shows that the table is still there."""
@@ -61,26 +64,22 @@ _EMPTY: Final = _Content({}, {}, frozenset())
 
 
 class Loader:
-    """Loads the forwarding rules into nftables, and runs the conntrack jobs that they need.
+    """Owns the nftables table that passes packets to other nodes, and runs the conntrack jobs that its rules need.
 
-    `report` gets each result. `changed` is called when `problem` or `hears_clients` may have changed.
+    Keep run() running. `report` gets each result. The environment's changed() is called when `obstacle`, `problem` or
+    `hears_clients` may have changed.
     """
 
-    def __init__(
-        self,
-        table: NftTable,
-        conntrack: Conntrack,
-        pods: PodRoutes,
-        report: Callable[[loader_requests.LoaderResult], None],
-        changed: Callable[[], None],
-    ) -> None:
+    def __init__(self, environment: Environment, report: Callable[[loader_requests.LoaderResult], None]) -> None:
+        self.obstacle = "it is starting"
+        """Why this node cannot load forwarding rules at all; empty if it can."""
         self.hears_clients: bool | None = None
         """Whether a packet for a watched IP has arrived since the watch began; None before the first look."""
-        self._table = table
-        self._conntrack = conntrack
-        self._pods = pods
+        self._environment = environment
+        self._check_done = environment.checks.register("connection forwarding")
+        self._table = environment.host.open_table(forward_rules.KIND)
+        self._conntrack = environment.host.conntrack
         self._report = report
-        self._changed = changed
         self._now = asyncio.get_running_loop().time
 
         self._request = loader_requests.LoaderRequest()
@@ -98,6 +97,7 @@ class Loader:
         self._seeding = Seeding()
         self._renew_at = 0.0
 
+        changed = environment.changed
         self._update_job = Job("update the rules", self._update, changed)
         self._seed_job = Job("read the open connections", self._seed, changed)
         self._recheck_job = Job("forget the connections that ended while they were read", self._recheck, changed)
@@ -126,7 +126,37 @@ class Loader:
         if request.to_purge:
             self._purge_job.wake.set()
 
-    async def inherit(self) -> None:
+    async def run(self) -> None:
+        """Wait until this node can forward, and then run the jobs that load the rules and read conntrack, until cancelled."""
+        await self._try_to_start()
+        while self.obstacle:
+            await asyncio.sleep(LONGEST_RETRY_S)
+            await self._try_to_start()
+        async with asyncio.TaskGroup() as tasks:
+            jobs = (self._update_job, self._seed_job, self._recheck_job, self._look_up_job, self._count_job, self._purge_job)
+            for job in jobs:
+                tasks.create_task(job.run())
+
+    async def stop(self, *, replaced: bool) -> None:
+        """Delete the table, unless this speaker is being `replaced`."""
+        await close_table(self._table, remove=not replaced)
+
+    # The start
+
+    async def _try_to_start(self) -> None:
+        obstacle = await forwarding_obstacle(self._table, self._conntrack)
+        if not obstacle:
+            try:
+                await self._inherit()
+            except OSError as error:
+                obstacle = str(error)
+        self.obstacle = obstacle
+        # Endpoint avoidance checks the kernel too. Publish both results together, so that the start is reported once.
+        self._check_done()
+        await self._environment.checks.done.wait()
+        self._environment.changed()
+
+    async def _inherit(self) -> None:
         """Leave a previous speaker's nftables table in effect if it has not expired, and otherwise remove it."""
         if not self._table.contains("lease", [0]):
             await self._table.load(Ruleset())
@@ -135,13 +165,6 @@ class Loader:
         self._is_inherited = True
         self._in_effect = _EMPTY
         self._report(loader_requests.RulesFound(forward_rules.addresses_in(listing)))
-
-    async def run(self) -> None:
-        """Run the jobs that load the rules and read conntrack, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            jobs = (self._update_job, self._seed_job, self._recheck_job, self._look_up_job, self._count_job, self._purge_job)
-            for job in jobs:
-                tasks.create_task(job.run())
 
     # The rules
 
@@ -175,7 +198,7 @@ class Loader:
         elif self._in_effect.watched and not self.hears_clients:
             listing = await self._table.listing()
             self.hears_clients = bool(re.search(r"counter packets [1-9]", listing))
-            self._changed()
+            self._environment.changed()
 
     def _forget_sets(self) -> None:
         """Assume that the sets lack this node's connections, so that the next load begins at step 1."""
@@ -224,7 +247,7 @@ class Loader:
     # Conntrack
 
     async def _connections(self) -> Connections:
-        pod_networks = await self._pods.networks()
+        pod_networks = await self._environment.pod_routes.networks()
         own_clients = [*map(ip_network, self._own_addresses), *pod_networks]
         return Connections(self._table, self._conntrack, own_clients)
 
@@ -282,6 +305,16 @@ class Loader:
         if due := set(self._to_purge):
             await self._conntrack.delete_closed(due)
             self._to_purge -= due
+
+
+async def forwarding_obstacle(table: NftTable, conntrack: Conntrack) -> str:
+    """Return why packets cannot be passed to other nodes, or an empty string."""
+    # A sample that uses every kernel module that the rules need.
+    loopback = Device(InterfaceName("lo"), bytes(6), ((1, InterfaceName("lo")),), tunnel=TunnelEnd(1, name=InterfaceName("lo")))
+    hops = (NextHops(BucketSet(1), bytes(6), RingHop(bytes(6), 3, bytes(6))),)
+    policy = Policy(((loopback, hops),), has_shares=True, udp=True, nodes=frozenset({SAMPLE_IP}))
+    rules = forward_rules.render({SAMPLE_IP: policy})
+    return await find_obstacle(table, conntrack, rules, "the netdev family, nft_fwd_netdev and nft_hash")
 
 
 def _share_servers(policies: Policies) -> set[Hop]:
