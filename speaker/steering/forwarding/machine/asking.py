@@ -39,7 +39,7 @@ class Asker:
         if not addresses:
             return
         state = self._state
-        state.placement.owners.surveyed(addresses)  # So that they are surveyed only once.
+        state.placement.owners.unsurveyed.difference_update(addresses)
         members = state.members
         answering = set(filter(state.peers.will_answer, members))
         for node in answering:

@@ -3,7 +3,7 @@
 Example: an election moves an IP from node a to this node. After storing the new snapshot, decided() takes four steps:
 
 1. _follow_elections() records that this node holds the IP's buckets, and that a drains them.
-2. _follow_shares() does the same for IPs with direct server return, of which only some buckets move.
+2. follow_shares() does the same for IPs with direct server return, of which only some buckets move.
 3. _ask_previous_servers() asks a who has connections.
 4. _prepare_to_announce() delays the gratuitous ARP until rules forward a's packets.
 
@@ -48,8 +48,7 @@ class MoveFollower:
         """Apply a batch of election results. `shares` has every IP with direct server return."""
         self._follow_cluster(world, shares, now)
         newly_won = self._follow_elections(changes, shares, now)
-        self._follow_shares(shares, now)
-        self._ask_previous_servers(now)
+        self.follow_shares(shares, now)
         if self._state.phase.can_forward:
             self._prepare_to_announce(newly_won, now)
 
@@ -60,7 +59,7 @@ class MoveFollower:
         if state.phase.has_plan and shares:  # During the first round of elections, every node would seem to rejoin.
             self._rejoin_delays.follow(before.health, world.cluster.health, now)
         if world.cluster.nodes is not before.nodes:
-            state.placement.forget_deleted_nodes(world.cluster.nodes)
+            state.placement.share_follower.forget_deleted_nodes(world.cluster.nodes)
         if world.cluster is not before or world.links is not state.world.links:
             state.placement.mark_all_stale()
         state.peers = PeerStatus(state.peers.table, world)
@@ -86,15 +85,11 @@ class MoveFollower:
         return newly_won
 
     def follow_shares(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
-        """Take steps 2 and 3 alone, when only the shares may have changed."""
-        self._follow_shares(shares, now)
-        self._ask_previous_servers(now)
-
-    def _follow_shares(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
-        """Give the buckets of each IP with direct server return to the nodes that have a share."""
+        """Give the buckets of each IP with direct server return to the nodes that have a share, and follow up all moves."""
         state = self._state
         frozen = frozen_shares_in(state.world, self._rejoin_delays.until)  # The nodes that have rejoined, or are restarting.
-        state.placement.follow_shares(shares, frozen, state.phase, now)
+        state.placement.share_follower.follow(shares, frozen, state.phase, now)
+        self._ask_previous_servers(now)
 
     def _ask_previous_servers(self, now: float) -> None:
         """Query the nodes from which this node has just gained buckets."""

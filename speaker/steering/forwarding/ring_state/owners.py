@@ -7,8 +7,6 @@ A speaker that has just started has no such record. So for the IPs that it wins 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from config.model import IPAddress, NodeName
 from speaker.decide.time_limits import HANDOVER_WAIT_S
 
@@ -37,13 +35,6 @@ class Owners:
         self.unsurveyed.add(address)
         self.by_ip.pop(address, None)
 
-    def set_waiting(self, address: IPAddress, *, waits: bool) -> None:
-        """Record whether this node waits to announce an IP."""
-        if waits:
-            self.waiting.add(address)
-        else:
-            self.waiting.discard(address)
-
     def set_owner(self, address: IPAddress, owner: NodeName, now: float) -> None:
         """Record who announces an IP."""
         last_owner = self.by_ip.get(address, owner)
@@ -59,10 +50,6 @@ class Owners:
             return set()
         node, left_at = self._previous[address]
         return {node} if now - left_at < HANDOVER_WAIT_S else set()
-
-    def surveyed(self, addresses: Iterable[IPAddress]) -> None:
-        """Record that all speakers have been asked whether they have connections to these IPs."""
-        self.unsurveyed.difference_update(addresses)
 
     def forget(self, address: IPAddress) -> None:
         """Drop an IP that is no longer announced in layer 2."""

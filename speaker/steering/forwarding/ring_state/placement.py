@@ -9,15 +9,15 @@ Example, on node b, when an IP moves there from a. A ring lists the server first
     follow_answer()     a has no connections left                   (b)
     prune()             no node drains                              none; the IP is no longer *tracked*
 
-With direct server return, the servers come from follow_shares() instead of the election, and the IP is always tracked.
+With direct server return, the servers come from share_follower.py instead of the election, and the IP is always tracked.
 
-This class is the forwarder's single entry point. It leaves the storage to ring_table.py, the shares to share_follower.py,
-and the deadlines to drain_expiry.py. Each call marks the IPs that it changes as stale, for machine/review.py.
+The storage is in ring_table.py, and the deadlines are in drain_expiry.py. Each call marks the IPs that it changes as stale,
+for machine/review.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import BucketSet
@@ -28,55 +28,22 @@ from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.steering.forwarding.model.loader_requests import ConnectionsCounted
 from speaker.steering.forwarding.model.rings import Rings
 from speaker.steering.forwarding.model.startup import ForwardingPhase
-from speaker.steering.forwarding.ring_state.frozen_shares import FrozenShares
-from speaker.steering.forwarding.ring_state.owners import Owners
 from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
-from speaker.steering.forwarding.ring_state.ring_table import Moves, RingTable
+from speaker.steering.forwarding.ring_state.ring_table import RingTable
 from speaker.steering.forwarding.ring_state.share_follower import ShareFollower
 
 
-class Placement:
-    """Tracks which nodes may have connections to each IP. Call take_moves() after follow_decision() and follow_shares()."""
+class Placement(RingTable):
+    """A table of rings that follows the news. Call take_moves() after follow_decision() and `share_follower`.follow()."""
 
     def __init__(self, me: NodeName) -> None:
-        self.owners = Owners(me)
-        """The announcing node of each layer 2 IP, tracked or not."""
-        self._me = me
-        self._table = RingTable(me, self.owners)
-        self._share_follower = ShareFollower(me, self._table, self.owners)
-
-    @property
-    def rings(self) -> dict[IPAddress, Rings]:
-        """The rings of each tracked IP. Callers must not change them."""
-        return self._table.by_ip
-
-    @property
-    def stale(self) -> dict[IPAddress, None]:
-        """The IPs whose rules may be out of date, as an ordered set. Whoever reviews one removes it."""
-        return self._table.stale
-
-    def mark_stale(self, addresses: Iterable[IPAddress]) -> None:
-        """Have those of these IPs reviewed that are tracked, because something has changed on which their rules depend."""
-        for address in addresses:
-            self._table.edit(address)
-
-    def mark_all_stale(self) -> None:
-        """Have every tracked IP reviewed."""
-        self._table.edit_all()
+        super().__init__(me)
+        self.share_follower = ShareFollower(me, self)
 
     @property
     def shares(self) -> Mapping[IPAddress, Shares]:
         """The wanted shares of each IP. So `address in shares` means that the IP uses direct server return."""
-        return self._share_follower.wanted
-
-    @property
-    def last_weights(self) -> Mapping[NodeName, int]:
-        """Each node's weight in the last shares that it was part of."""
-        return self._share_follower.last_weights
-
-    def rings_of(self, address: IPAddress) -> Rings | None:
-        """Return an IP's rings. For an untracked IP, return new ones with only its owner; None if it has no owner."""
-        return self._table.rings_of(address)
+        return self.share_follower.wanted
 
     def is_routed(self, address: IPAddress) -> bool:
         """Return whether an IP's rings follow from the shares of BGP, present or former."""
@@ -88,7 +55,7 @@ class Placement:
 
         Each node then takes itself for the server, and serves what the router sends it.
         """
-        return address not in self.shares and (address not in self.owners.by_ip or address in self._share_follower.ending)
+        return address not in self.shares and (address not in self.owners.by_ip or address in self.share_follower.ending)
 
     def needs_rules(self, address: IPAddress) -> bool:
         """Return whether an IP needs forwarding rules: it has direct server return, or a node is draining."""
@@ -97,7 +64,7 @@ class Placement:
 
     def is_starting(self, address: IPAddress) -> bool:
         """Return whether an IP has just got direct server return, and some node that serves it has no rules for it yet."""
-        starting = self._share_follower.starting
+        starting = self.share_follower.starting
         return bool(starting) and address in starting
 
     # New servers
@@ -117,10 +84,11 @@ class Placement:
         for address in decision.addresses:
             if winner == self._me and not phase.has_plan:  # This is the speaker's first round of elections.
                 self.owners.won_at_start(address)
-            self.owners.set_waiting(address, waits=won_but_waits)
             if won_but_waits:  # The IP is still with its last owner.
+                self.owners.waiting.add(address)
                 continue
-            follows_owner = address not in with_shares and address not in self._share_follower.ending
+            self.owners.waiting.discard(address)
+            follows_owner = address not in with_shares and address not in self.share_follower.ending
             if phase.follows_moves and follows_owner:  # Forwarding works here, and has started.
                 self._move_to_winner(address, winner, decision, now)
             self.owners.set_owner(address, winner, now)
@@ -136,23 +104,13 @@ class Placement:
         """
         lost_by_own_outage = decision.reason is Reason.NODE_UNHEALTHY or decision.has_preempt_delay
         if not lost_by_own_outage:
-            self._table.remove_if_unconfirmed(winner, address, now)  # It enters the ring anew, as a server without rules.
-        self._table.assign_all(address, winner, now)
-
-    def follow_shares(
-        self, shares: Mapping[IPAddress, Shares], frozen: FrozenShares, phase: ForwardingPhase, now: float
-    ) -> None:
-        """Move the buckets of each IP with direct server return to match its `shares`. The `frozen` nodes keep theirs."""
-        self._share_follower.follow(shares, frozen, phase, now)
-
-    def take_moves(self) -> Moves:
-        """Return and clear the IPs whose servers have changed, each with the nodes to query about their connections."""
-        return self._table.take_moves()
+            self.remove_if_unconfirmed(winner, address, now)  # It enters the ring anew, as a server without rules.
+        self.assign_all(address, winner, now)
 
     def follow_poll(self, poll: RingQuery, now: float) -> None:
         """Record, from another speaker's periodic poll, the buckets for which it has loaded forwarding rules."""
         for address, buckets in poll.buckets_by_ip.items():
-            if rings := self._table.edit(address):
+            if rings := self.edit(address):
                 rings.record_poll(poll.node, buckets, now)
 
     def handed_over(self) -> None:
@@ -160,7 +118,8 @@ class Placement:
 
         A poll would normally say so, but a speaker that has left memberlist is not polled.
         """
-        for address, rings in self._table.edit_all():
+        self.mark_all_stale()
+        for address, rings in self.rings.items():
             if address not in self.shares:
                 rings.assume_server_rules()
 
@@ -168,7 +127,7 @@ class Placement:
 
     def add(self, node: NodeName, address: IPAddress, buckets: BucketSet, now: float) -> None:
         """Record that a node may have connections to an IP in these buckets. Another node is unconfirmed until it answers."""
-        if rings := self._table.track(address):
+        if rings := self.track(address):
             rings.add(node, buckets, now)
 
     def reached(self, node: NodeName, now: float) -> None:
@@ -190,7 +149,7 @@ class Placement:
                 continue
             if not peers.serves_tcp(answer.node, address, self.shares.get(address)):  # A failed node must not rejoin a ring.
                 continue
-            if rings := self._table.track(address):
+            if rings := self.track(address):
                 rings.record_answer(answer.node, buckets, answer.connections.get(str(address)), now)
                 is_previous_owner = answer.node in rings.drains and address not in self.shares
                 if is_previous_owner:  # Presumed ones may be wrong. They would have no rules, and keep this one's packets.
@@ -203,7 +162,7 @@ class Placement:
             if node in peers.table.members:
                 continue
             for address, buckets in buckets_by_ip.items():
-                rings = self._table.edit(address)
+                rings = self.edit(address)
                 if rings is not None and peers.serves_tcp(node, address, self.shares.get(address)):
                     rings.add_confirmed(node, buckets, now)
 
@@ -214,7 +173,7 @@ class Placement:
         """
         has_finished = False
         for address, counts in counted.counts.items():
-            if rings := self._table.edit(address):
+            if rings := self.edit(address):
                 has_finished |= rings.record_count(counts, counted.began, now, still_announces=address in handing_over)
         return has_finished
 
@@ -222,7 +181,8 @@ class Placement:
 
     def expire_fresh(self) -> None:
         """Require all local connections to be copied from conntrack again, because the nftables sets were lost."""
-        for _, rings in self._table.edit_all():
+        self.mark_all_stale()
+        for rings in self.rings.values():
             rings.expire_fresh()
 
     def prune(self, address: IPAddress) -> Rings | None:
@@ -231,22 +191,18 @@ class Placement:
         if rings is not None and not rings.is_draining and address not in self.shares:
             del self.rings[address]
             rings = None
-        self._share_follower.prune(address)
+        self.share_follower.prune(address)
         return rings
 
     def forget(self, address: IPAddress) -> None:
         """Drop an IP that no Service has any more."""
         self.owners.forget(address)
-        self._table.edit(address)
+        self.edit(address)
         self.rings.pop(address, None)
-        self._share_follower.forget(address)
+        self.share_follower.forget(address)
 
     def forget_rings(self) -> None:
         """Forget which nodes have connections to any IP, because this node cannot forward."""
         self.mark_all_stale()
         self.rings.clear()
-        self._share_follower.forget_all()
-
-    def forget_deleted_nodes(self, nodes: Container[NodeName]) -> None:
-        """Drop the last weights of all but these nodes."""
-        self._share_follower.forget_deleted_nodes(nodes)
+        self.share_follower.forget_all()

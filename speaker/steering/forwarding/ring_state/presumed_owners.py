@@ -99,7 +99,7 @@ def _presume(
 
 def _shares_among(nodes: Iterable[NodeName], address: IPAddress, placement: Placement) -> Assignment:
     """Return the buckets that each of these nodes would hold if only they served an IP, with their last known weights."""
-    weights = {node: placement.last_weights.get(node, 1) for node in nodes}
+    weights = {node: placement.share_follower.last_weights.get(node, 1) for node in nodes}
     return placement.shares[address].among(weights)
 
 

@@ -28,36 +28,41 @@ Moves: TypeAlias = dict[IPAddress, set[NodeName]]
 class RingTable:
     """The rings of the tracked IPs, as node `me` sees them."""
 
-    def __init__(self, me: NodeName, owners: Owners) -> None:
-        self.by_ip: dict[IPAddress, Rings] = {}
+    def __init__(self, me: NodeName) -> None:
+        self.owners = Owners(me)
+        """The announcing node of each layer 2 IP, tracked or not."""
+        self.rings: dict[IPAddress, Rings] = {}
         self.stale: dict[IPAddress, None] = {}
-        """The IPs whose rules may be out of date, as an ordered set. Some may no longer be tracked."""
+        """The IPs whose rules may be out of date, as an ordered set. Some may be untracked. Whoever reviews one removes it."""
         self._me = me
-        self._owners = owners
         self._moves: Moves = defaultdict(set)
 
     def edit(self, address: IPAddress) -> Rings | None:
         """Return a tracked IP's rings to a caller that changes them, or something else on which the IP's rules depend."""
-        rings = self.by_ip.get(address)
+        rings = self.rings.get(address)
         if rings is not None:
             self.stale[address] = None
         return rings
 
-    def edit_all(self) -> Iterable[tuple[IPAddress, Rings]]:
-        """Do as edit() for every tracked IP."""
-        self.stale |= dict.fromkeys(self.by_ip)
-        return self.by_ip.items()
+    def mark_stale(self, addresses: Iterable[IPAddress]) -> None:
+        """Have those of these IPs reviewed that are tracked, because something has changed on which their rules depend."""
+        for address in addresses:
+            self.edit(address)
+
+    def mark_all_stale(self) -> None:
+        """Have every tracked IP reviewed."""
+        self.stale |= dict.fromkeys(self.rings)
 
     def put(self, address: IPAddress, rings: Rings) -> None:
         """Track an IP with these rings."""
-        self.by_ip[address] = rings
+        self.rings[address] = rings
         self.stale[address] = None
 
     def rings_of(self, address: IPAddress) -> Rings | None:
         """Return an IP's rings. For an untracked IP, return new ones with only its owner; None if it has no owner."""
-        if address not in self.by_ip and address in self._owners.by_ip:
-            return Rings(self._me, {self._owners.by_ip[address]: ALL})
-        return self.by_ip.get(address)
+        if address not in self.rings and address in self.owners.by_ip:
+            return Rings(self._me, {self.owners.by_ip[address]: ALL})
+        return self.rings.get(address)
 
     def track(self, address: IPAddress) -> Rings | None:
         """Store an IP's rings_of(), and return them."""
@@ -67,7 +72,7 @@ class RingTable:
 
     def assign(self, address: IPAddress, assignment: Assignment, now: float) -> None:
         """Make each node of `assignment` the server of its buckets of a tracked IP. The last servers begin to drain."""
-        rings = self.by_ip[address]
+        rings = self.rings[address]
         self.stale[address] = None
         before = rings.map
         last_servers = rings.assign(assignment, now)  # Only those of the buckets that are new to this node.
@@ -76,15 +81,15 @@ class RingTable:
 
     def assign_all(self, address: IPAddress, owner: NodeName, now: float) -> None:
         """Make `owner` the server of all of an IP's buckets. Call it before a new owner is recorded in Owners."""
-        last_owner = self._owners.by_ip.get(address)
-        concerns_this_node = address in self.by_ip or self._me in {owner, last_owner}
+        last_owner = self.owners.by_ip.get(address)
+        concerns_this_node = address in self.rings or self._me in {owner, last_owner}
         if not concerns_this_node or self.track(address) is None:
             return
         self.assign(address, {owner: ALL}, now)
         if owner == self._me and last_owner != owner:
             # If the IP went from a to b to this node in quick succession, b may never have announced it, and then knows
             # nothing about a's connections. So a is queried too.
-            self.record_move(address, to_query=self._owners.may_still_announce(address, now))
+            self.record_move(address, to_query=self.owners.may_still_announce(address, now))
 
     def remove_if_unconfirmed(self, node: NodeName, address: IPAddress, now: float) -> None:
         """Take a node out of an IP's rings if this node has only presumed that it drains.
@@ -101,7 +106,7 @@ class RingTable:
         self._moves[address].update(to_query)
 
     def take_moves(self) -> Moves:
-        """Return and clear the recorded moves."""
+        """Return and clear the IPs whose servers have changed, each with the nodes to query about their connections."""
         moves = self._moves
         self._moves = defaultdict(set)
         return moves

@@ -25,14 +25,13 @@ from speaker.steering.forwarding.model.differences import changed_ips
 from speaker.steering.forwarding.model.rings import Rings
 from speaker.steering.forwarding.model.startup import ForwardingPhase
 from speaker.steering.forwarding.ring_state.frozen_shares import FrozenShares
-from speaker.steering.forwarding.ring_state.owners import Owners
 from speaker.steering.forwarding.ring_state.ring_table import RingTable
 
 
 class ShareFollower:
     """Keeps the rings in `table` in line with the shares of the IPs that use direct server return."""
 
-    def __init__(self, me: NodeName, table: RingTable, owners: Owners) -> None:
+    def __init__(self, me: NodeName, table: RingTable) -> None:
         self.wanted: Mapping[IPAddress, Shares] = {}
         """The latest shares of each IP that uses direct server return."""
         self.starting: set[IPAddress] = set()
@@ -43,7 +42,6 @@ class ShareFollower:
         """Each node's weight in the last shares that it was part of, for presumed_owners.py."""
         self._me = me
         self._table = table
-        self._owners = owners
         self._frozen = FrozenShares()
         self._unapplied: dict[IPAddress, None] = {}
         """The IPs whose rings may not reflect their shares, as an ordered set."""
@@ -82,35 +80,26 @@ class ShareFollower:
                 self._follow_layer2(address, wanted, previous, now)
 
     def _follow_layer2(self, address: IPAddress, wanted: Shares, previous: Shares | None, now: float) -> None:
-        rings = self._table.by_ip.get(address)
+        rings = self._table.rings.get(address)
         if previous is None and rings is not None and rings.is_draining:
             self.starting.add(address)
         self._assign_buckets(address, wanted, now)
 
     def _follow_routed(self, address: IPAddress, wanted: Shares, previous: Shares | None, now: float) -> None:
         if not wanted.announced:
-            self._owners.forget(address)
-        if previous is None or address not in self._table.by_ip:
-            self._begin_routed(address, wanted, now)
-        else:
-            self._change_routed(address, wanted, previous, now)
-
-    def _begin_routed(self, address: IPAddress, wanted: Shares, now: float) -> None:
-        """Begin to divide a BGP IP. So far the router has chosen the nodes, so all of them drain in every bucket."""
+            self._table.owners.forget(address)
+        was_tracked = address in self._table.rings
         rings = self._assign_buckets(address, wanted, now)
-        rings.add(self._me, ALL, now)
-        self._table.record_move(address, to_query=wanted.absent)  # These nodes get no share, but may have served until now.
-        self._add_to_all_rings(wanted.weights.keys(), address, now)
-
-    def _change_routed(self, address: IPAddress, wanted: Shares, previous: Shares, now: float) -> None:
-        """Divide a BGP IP anew. A node that had no share before has served what the router sent it, in any bucket."""
-        self._assign_buckets(address, wanted, now)
-        newcomers = wanted.weights.keys() - previous.weights.keys()
-        self._add_to_all_rings(newcomers, address, now)
+        if previous is None or not was_tracked:  # So far the router has chosen the nodes, so all drain in every bucket.
+            rings.add(self._me, ALL, now)
+            self._table.record_move(address, to_query=wanted.absent)  # They get no share, but may have served until now.
+            self._add_to_all_rings(wanted.weights.keys(), address, now)
+        else:  # A node that had no share before has served what the router sent it, in any bucket.
+            self._add_to_all_rings(wanted.weights.keys() - previous.weights.keys(), address, now)
 
     def _add_to_all_rings(self, nodes: AbstractSet[NodeName], address: IPAddress, now: float) -> None:
         """Record that the other `nodes` may have connections in every bucket of an IP, and have them queried."""
-        rings = self._table.by_ip[address]
+        rings = self._table.rings[address]
         # This node stores only the rings that it is in. If those are not all, it leaves it to the nodes to report themselves.
         if rings.buckets_of(self._me) != ALL:
             return
@@ -123,7 +112,7 @@ class ShareFollower:
     def _assign_buckets(self, address: IPAddress, wanted: Shares, now: float) -> Rings:
         """Give each node the buckets of its share, as far as it is ready for them. Return the IP's rings."""
         self.last_weights |= wanted.weights
-        rings = self._table.by_ip.get(address)
+        rings = self._table.rings.get(address)
         if rings is None:
             rings = Rings(self._me, wanted.assignment, by_client=wanted.by_client)
             self._table.put(address, rings)
@@ -139,7 +128,7 @@ class ShareFollower:
     def _end(self, address: IPAddress, ended: Shares, now: float) -> None:
         """End direct server return for an IP: new connections go to its layer 2 owner, or stay where the router sends them."""
         rings = self._table.edit(address)
-        owner = self._owners.by_ip.get(address)
+        owner = self._table.owners.by_ip.get(address)
         if owner is not None and not ended.announced:
             self._table.remove_if_unconfirmed(owner, address, now)  # It may have no rules.
             self._table.assign_all(address, owner, now)
@@ -155,7 +144,7 @@ class ShareFollower:
         """Drop an IP from `starting` if its new servers have all loaded their rules, and from both sets if it is untracked."""
         if not self.starting and not self.ending:
             return
-        rings = self._table.by_ip.get(address)
+        rings = self._table.rings.get(address)
         if rings is None:
             self.ending.discard(address)
         if rings is None or not rings.awaits_server_rules:

@@ -763,7 +763,7 @@ def test_a_change_of_a_service_matters_only_if_its_ip_has_rings() -> None:
 def test_when_a_bgp_ip_gets_shares_every_node_may_have_connections_in_any_bucket() -> None:
     placement = Placement("a")
     shares = Shares({"a": 1, "b": 1}, absent={"c": 1}, routed=True)
-    placement.follow_shares({VIP: shares}, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
+    placement.share_follower.follow({VIP: shares}, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
     assert placement.rings[VIP].buckets_by_ring == {("a", "b"): shares.assignment["a"], ("b", "a"): shares.assignment["b"]}
     assert placement.take_moves() == {VIP: {"b", "c"}}
 
@@ -771,10 +771,10 @@ def test_when_a_bgp_ip_gets_shares_every_node_may_have_connections_in_any_bucket
 def test_an_ip_that_was_forgotten_gets_rings_again_from_the_same_shares() -> None:
     placement = Placement("a")
     shares = {VIP: Shares({"a": 1, "b": 1})}
-    placement.follow_shares(shares, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
+    placement.share_follower.follow(shares, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
     placement.forget(VIP)
     assert not placement.rings
-    placement.follow_shares(shares, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
+    placement.share_follower.follow(shares, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
     assert placement.needs_rules(VIP)
 
 
