@@ -52,7 +52,8 @@ DATAGRAM_MAX: Final = 1000
 class ConnectionForwarding:
     """Keeps open connections working when their IP moves to or from this node.
 
-    Call step() after every change of the other nodes' state, and at wake_at(). Keep the tasks of `loader` and `tunnel` running.
+    Call step() after every change of the other nodes' state, and at the `forwarder`'s wake_at().
+    Keep the tasks of `loader` and `tunnel` running.
     Ask held_until() whether an announcement must wait for its rules, and `problems` whether forwarding works.
 
     Args:
@@ -78,7 +79,9 @@ class ConnectionForwarding:
         publish: Callable[[Steers, SteeringFacts], None],
         open_tunnel: OpenTunnel,
     ) -> None:
-        self.handing_over: Container[IPAddress] = ()
+        self.on_release: Callable[[], None] = lambda: None
+        """Lets the announcements go out that no longer wait for their rules. Call it after each step."""
+        self._handing_over: Container[IPAddress] = ()
         """A live view of the IPs that layer 2 is handing to other nodes."""
         self._observer = observer
         self._membership = membership
@@ -100,6 +103,11 @@ class ConnectionForwarding:
         self._pacing = StepPacing()
 
     # Inputs
+
+    def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
+        """Register the IPs that layer 2 is handing to other nodes, and a callback for when delayed announcements may go out."""
+        self._handing_over = handing_over
+        self.on_release = on_release
 
     def decided(
         self,
@@ -124,7 +132,7 @@ class ConnectionForwarding:
         self._move_readiness.decided(service for service, _before, _after in changed)
         self._follow_support()  # kube-proxy may just have started. That enables forwarding, and lets this node win IPs.
         self.forwarder.services_changed(world, services)
-        self.forwarder.decided(world, changed, shares, self._now())
+        self.forwarder.moves.decided(world, changed, shares, self._now())
         if complete:
             self.forwarder.advance(PhaseEvent.PLAN_COMPLETE, self._now())
 
@@ -138,12 +146,12 @@ class ConnectionForwarding:
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Prepare the forwarding rules before these IPs are announced again, since another node may have served them."""
         with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self.forwarder.announcing(addresses, self._now(), cut_off=self.is_cut_off())
+            self.forwarder.partitions.announcing(addresses, self._now(), cut_off=self.is_cut_off())
         self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
         """Record that another node has announced one of this node's IPs, and so may have accepted connections to it."""
-        self.forwarder.claimed(address, node, self._now())
+        self.forwarder.partitions.claimed(address, node, self._now())
         self._step_soon()
 
     def receive(self, message: Message) -> None:
@@ -154,7 +162,7 @@ class ConnectionForwarding:
 
     def member_joined(self) -> None:
         """Answer the queries that arrived before their sender joined."""
-        if self.forwarder.deferred:
+        if self.forwarder.answerer.deferred:
             self._step_soon()
 
     def _receive_next(self) -> None:
@@ -166,7 +174,7 @@ class ConnectionForwarding:
         self._step_soon()
 
     def _on_result(self, result: loader_requests.LoaderResult) -> None:
-        self.forwarder.follow_kernel(result, self.handing_over, self._now())
+        self.forwarder.follow_kernel(result, self._handing_over, self._now())
         self._environment.changed()  # That leads to a step.
 
     def _follow_tunnel(self) -> None:
@@ -180,16 +188,16 @@ class ConnectionForwarding:
         """Return until when an IP's announcement waits for its forwarding rules; 0 once they are loaded."""
         return self._state.announcement_delays.until.get(address, 0.0)
 
+    def is_starting(self) -> bool:
+        """Return whether this node has no forwarding rules yet, but should have them soon."""
+        return self.problems.is_starting()
+
     def is_cut_off(self) -> bool:
         """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
         can_count_packets = not self.problems.unsupported()
         # While this node is alone, its rules count the clients' packets. `hears_clients` is None until those counters are read.
         may_hear_clients = can_count_packets and self.loader.hears_clients is not False
         return self._peers.is_alone() and not may_hear_clients
-
-    def draining_nodes(self) -> set[NodeName]:
-        """Return the nodes that get packets only for their old connections. It matters whether their hosts are alive."""
-        return self._state.review.draining_nodes()
 
     # Steps
 
@@ -217,10 +225,6 @@ class ConnectionForwarding:
         self._publish_state()
         if not self._pacing.has_backlog:
             self._move_readiness.update(self._observer.world)
-
-    def wake_at(self, stepped_at: float) -> float | None:
-        """Return when the next step() is due, given the time at which the last one began."""
-        return self.forwarder.wake_at(stepped_at)
 
     def report(self) -> None:
         """Pass the number of forwarded connections to the log, Events and metrics."""

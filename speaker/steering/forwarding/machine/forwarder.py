@@ -2,7 +2,7 @@
 
 When an IP moves from node a to this node, the calls are:
 
-    decided()         records that a now drains, queues a query to a, and delays the IP's announcement
+    moves.decided()   records that a now drains, queues a query to a, and delays the IP's announcement
     step()            sends the query, and requests no rules while the answer is missing
     received()        records a's answer, and queries any further nodes that the answer names
     step()            requests rules that forward unknown packets to those nodes
@@ -17,23 +17,21 @@ Nothing here does I/O. The *loader* runs nft and reads conntrack on this class's
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
-from config.model import IPAddress, NodeName, ServiceKey
+from config.model import IPAddress, ServiceKey
 from speaker.decide.buckets import BucketSet
-from speaker.decide.direct_return import Shares
 from speaker.decide.peer_table import PeerTable
 from speaker.decide.plan import Plan
 from speaker.decide.world import World
 from speaker.gossip.ring_messages import Message, Outbox, RingQuery
 from speaker.steering.forwarding.machine.answering import Answerer
 from speaker.steering.forwarding.machine.asking import Asker
-from speaker.steering.forwarding.machine.move_follower import Change, MoveFollower
+from speaker.steering.forwarding.machine.move_follower import MoveFollower
 from speaker.steering.forwarding.machine.partitions import PartitionFollower
-from speaker.steering.forwarding.machine.reports import ReportBuilder
 from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.machine.takeover import take_over
 from speaker.steering.forwarding.model import loader_requests, startup
@@ -49,7 +47,8 @@ NEXT_BATCH_S: Final = 0.5
 class Forwarder:
     """Decides which nftables rules to load and which messages to send.
 
-    Call step() after every input and at wake_at(). Give its result to the loader, and send the messages of take_outbox().
+    The inputs are the methods below, and those of `moves` and `partitions`. Call step() after every input and at wake_at().
+    Give its result to the loader, and send the messages of take_outbox().
     """
 
     def __init__(self, world: World, plan: Plan, peers: PeerTable) -> None:
@@ -58,11 +57,11 @@ class Forwarder:
         """Until when the review waits for the next batch of shares."""
         self._asker = Asker(self.state)
         """Asks other speakers where they have connections."""
-        self._answerer = Answerer(self.state, self._asker)
+        self.answerer = Answerer(self.state, self._asker)
         """Tells other speakers where this node has connections."""
-        self._moves = MoveFollower(self.state, self._asker)
+        self.moves = MoveFollower(self.state, self._asker)
         """Handles the moves that this node sees: elections and new shares."""
-        self._partitions = PartitionFollower(self.state, self._asker, plan)
+        self.partitions = PartitionFollower(self.state, self._asker, plan)
         """Handles the moves that this node misses while it is partitioned."""
         self._to_purge: set[IPAddress] = set()
         """The IPs whose closed conntrack entries are to be deleted, because a draining node has failed."""
@@ -86,7 +85,7 @@ class Forwarder:
         if resumes:  # The node may have accepted connections meanwhile. None has conntrack read again.
             state.inherited = replace(state.inherited, with_connections=None)
         if starts:
-            self._moves.follow_shares(state.placement.shares, now)
+            self.moves.follow_shares(state.placement.shares, now)
             take_over(state, self._asker, now)  # Finds out who has connections from before the start.
             if not state.inherited.in_rules:
                 self.advance(PhaseEvent.NO_INHERITED_RULES, now)
@@ -97,26 +96,14 @@ class Forwarder:
             if key in world.services:
                 self.state.placement.mark_stale(world.services[key].addresses)
 
-    def decided(self, world: World, changes: Collection[Change], shares: Mapping[IPAddress, Shares], now: float) -> None:
-        """Update which nodes serve each IP, from a batch of election results and the shares of direct server return."""
-        self._moves.decided(world, changes, shares, now)
-
     def expect_shares(self, now: float, *, in_bulk: bool) -> None:
         """Record whether many more shares follow at once. Rules for the old ones would only delay the right rules."""
         self._shares_due_by = now + NEXT_BATCH_S if in_bulk else 0.0
 
-    def announcing(self, addresses: Collection[IPAddress], now: float, *, cut_off: bool = False) -> None:
-        """Delay a repeated announcement of these IPs, as after a link comes back, until their forwarding rules are loaded."""
-        self._partitions.announcing(addresses, now, cut_off=cut_off)
-
-    def claimed(self, address: IPAddress, node: NodeName, now: float) -> None:
-        """Record that another node has announced one of this node's IPs, and so may have accepted connections to it."""
-        self._partitions.claimed(address, node, now)
-
     def received(self, message: Message, now: float) -> None:
         """Handle a query or an answer of another speaker."""
         if isinstance(message, RingQuery):
-            self._answerer.on_query(message, now)
+            self.answerer.on_query(message, now)
         else:
             self._asker.on_answer(message, now)
 
@@ -161,10 +148,10 @@ class Forwarder:
         `cut_off` says that this node hears no other host, so that their silence does not show that they have failed.
         """
         state = self.state
-        self._answerer.retry_deferred(now)
+        self.answerer.retry_deferred(now)
 
-        self._partitions.step(now)
-        self._moves.follow_rejoined_nodes(now)
+        self.partitions.step(now)
+        self.moves.follow_rejoined_nodes(now)
         self._review(now, cut_off=cut_off)
 
         self._send_queries(now)
@@ -172,7 +159,7 @@ class Forwarder:
 
         # Release what has waited for rules that are loaded by now.
         state.announcement_delays.step(state.policies, state.loaded, now)
-        self._answerer.answer_for_loaded_rules(now)
+        self.answerer.answer_for_loaded_rules(now)
 
         if now >= state.poll_at and state.review.draining and not self.is_behind:
             state.poll_at = now + POLL_INTERVAL_S
@@ -242,15 +229,6 @@ class Forwarder:
         self.state.outbox = []
         return outbox
 
-    @property
-    def deferred(self) -> Collection[RingQuery]:
-        """The queries of other speakers that this one cannot answer yet."""
-        return self._answerer.deferred
-
-    def reports(self, now: float) -> ReportBuilder:
-        """Return a builder of messages and statistics about which nodes currently have connections to each IP."""
-        return self.state.reports(now)
-
     def wake_at(self, stepped_at: float) -> float | None:
         """Return when the next step() is due."""
         state = self.state
@@ -260,7 +238,7 @@ class Forwarder:
             *state.announcement_delays.until.values(),
             *state.queries.wake_times(),
             *state.review.wake_times(),
-            *self._moves.wake_times(),
+            *self.moves.rejoin_delays.wake_times(),
         ]
         if state.review.draining:
             times.append(state.poll_at)

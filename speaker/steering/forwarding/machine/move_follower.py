@@ -15,7 +15,7 @@ means that its buckets do not move, while follow_rejoined_nodes() tells c of tho
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import TypeAlias
 
 from config.model import IPAddress, NodeName, ServiceKey
@@ -41,7 +41,7 @@ class MoveFollower:
     def __init__(self, state: ForwardingState, asker: Asker) -> None:
         self._state = state
         self._asker = asker
-        self._rejoin_delays = RejoinDelays()
+        self.rejoin_delays = RejoinDelays()
         """The nodes that are back after being declared dead, and until when the share of each is frozen."""
 
     def decided(self, world: World, changes: Collection[Change], shares: Mapping[IPAddress, Shares], now: float) -> None:
@@ -57,7 +57,7 @@ class MoveFollower:
         state = self._state
         before = state.world.cluster
         if state.phase.has_plan and shares:  # During the first round of elections, every node would seem to rejoin.
-            self._rejoin_delays.follow(before.health, world.cluster.health, now)
+            self.rejoin_delays.follow(before.health, world.cluster.health, now)
         if world.cluster.nodes is not before.nodes:
             state.placement.share_follower.forget_deleted_nodes(world.cluster.nodes)
         if world.cluster is not before or world.links is not state.world.links:
@@ -87,7 +87,7 @@ class MoveFollower:
     def follow_shares(self, shares: Mapping[IPAddress, Shares], now: float) -> None:
         """Give the buckets of each IP with direct server return to the nodes that have a share, and follow up all moves."""
         state = self._state
-        frozen = frozen_shares_in(state.world, self._rejoin_delays.until)  # The nodes that have rejoined, or are restarting.
+        frozen = frozen_shares_in(state.world, self.rejoin_delays.until)  # The nodes that have rejoined, or are restarting.
         state.placement.share_follower.follow(shares, frozen, state.phase, now)
         self._ask_previous_servers(now)
 
@@ -127,14 +127,10 @@ class MoveFollower:
 
     def follow_rejoined_nodes(self, now: float) -> None:
         """Tell each rejoined node of the connections that this node accepted in its place, and then give its share back."""
-        if not self._rejoin_delays.until:
+        if not self.rejoin_delays.until:
             return
         state = self._state
         shares = state.placement.shares
-        if rejoined := self._rejoin_delays.take_due(now):  # This also ends the delays that are over.
+        if rejoined := self.rejoin_delays.take_due(now):  # This also ends the delays that are over.
             state.outbox += state.reports(now).answers(rejoined, shares)
         self.follow_shares(shares, now)
-
-    def wake_times(self) -> Iterable[float]:
-        """Return when follow_rejoined_nodes() has something to do."""
-        return self._rejoin_delays.wake_times()

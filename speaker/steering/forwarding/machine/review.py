@@ -64,7 +64,7 @@ class Review:
         return dict(self._policies)
 
     def draining_nodes(self) -> set[NodeName]:
-        """Return the other nodes that drain."""
+        """Return the other nodes that drain. It matters whether their hosts are alive."""
         return set().union(*self._draining_peers.values())
 
     def wake_times(self) -> Iterable[float]:

@@ -93,7 +93,7 @@ class Node:
         self.plan.adopt(after)
         self.world = world
         self.hosts.follow_cluster(world.cluster)
-        self.forwarder.decided(world, [(after.service, before, after)], shares or {}, self.now)
+        self.forwarder.moves.decided(world, [(after.service, before, after)], shares or {}, self.now)
         if complete:
             self.forwarder.advance(startup.PhaseEvent.PLAN_COMPLETE, self.now)
 
@@ -484,7 +484,7 @@ def test_udp_skips_a_node_whose_speaker_stops_in_planned_work(state: str) -> Non
 def test_a_runner_up_that_does_not_answer_gets_no_packets_while_another_node_drains() -> None:
     node = after_a_move()
     assert node.order().fresh == {VIP: ALL}
-    node.forwarder.announcing([VIP], node.now)
+    node.forwarder.partitions.announcing([VIP], node.now, cut_off=False)
     node.step(POLL_INTERVAL_S)
     assert (node.forwarder.state.placement.rings[VIP].drains.keys(), node.loaded[VIP].udp) == ({FIRST}, True)
 
@@ -500,7 +500,7 @@ def test_a_runner_up_that_cannot_be_asked_gets_no_packets_while_another_node_dra
     node = after_a_move()
     to_previous_owner = node.step()
     node.hosts = hosts
-    node.forwarder.announcing([VIP], node.now)
+    node.forwarder.partitions.announcing([VIP], node.now, cut_off=False)
     assert node.step() == to_previous_owner
 
 
@@ -524,7 +524,7 @@ def test_a_node_that_is_cut_off_passes_packets_only_to_the_runner_up_although_it
 def test_a_presumed_owner_that_wins_the_ip_gets_no_packets_before_it_has_rules() -> None:
     node = after_a_move()
     node.hears(RingAnswer(FIRST, {}, NO_BUCKETS))
-    node.forwarder.claimed(VIP, FIRST, node.now)
+    node.forwarder.partitions.claimed(VIP, FIRST, node.now)
     node.elect(*IPS)
     assert [route.hops for route in node.step()] == [[]]
     node.hears(RingQuery(FIRST, (str(VIP),)))
@@ -551,7 +551,7 @@ def test_shares_come_and_go_through_draining_and_a_deleted_service_leaves_nothin
     node.elect(SECOND, THIRD)
     assert node.step() == [NextHops(shares.assignment[THIRD], None, RingHop(HOPS[THIRD], 2), RingHop(HOPS[THIRD], 2))]
     gone = [(SERVICE.key, node.plan.decisions[SERVICE.key], None)]
-    node.forwarder.decided(a_world(me=SECOND), gone, {}, node.now)
+    node.forwarder.moves.decided(a_world(me=SECOND), gone, {}, node.now)
     assert not node.step()
 
 
@@ -563,11 +563,11 @@ def test_deleting_one_of_two_services_on_an_ip_changes_nothing_for_the_other() -
     both = replace(both, cluster=node.world.cluster)
     alone = replace(alone, cluster=node.world.cluster)
     decision = decide(other, both)
-    node.forwarder.decided(both, [(other.key, None, decision)], {}, node.now)
-    node.forwarder.decided(alone, [(other.key, decision, None)], {}, node.now)
+    node.forwarder.moves.decided(both, [(other.key, None, decision)], {}, node.now)
+    node.forwarder.moves.decided(alone, [(other.key, decision, None)], {}, node.now)
     node.step()
     assert node.loaded[VIP].udp
-    node.forwarder.announcing([VIP], node.now)
+    node.forwarder.partitions.announcing([VIP], node.now, cut_off=False)
     assert THIRD in node.forwarder.state.queries.awaited, "it would have been the interim owner"
 
 
@@ -664,7 +664,7 @@ def test_a_step_reviews_a_limited_number_of_ips_and_requests_no_rules_until_all_
     node.step()
     shares = Shares({FIRST: 1, SECOND: 1})
     many = {VIP + number: shares for number in range(1, IPS_PER_STEP + 11)}
-    node.forwarder.decided(node.world, [], many, node.now)
+    node.forwarder.moves.decided(node.world, [], many, node.now)
     assert node.order().policies is None
     assert len(node.forwarder.state.placement.stale) <= 11
     assert node.forwarder.wake_at(node.now) == node.now
@@ -676,7 +676,7 @@ def test_no_rules_are_requested_while_many_more_shares_follow(end) -> None:
     node = after_a_move()
     node.step()
     node.forwarder.expect_shares(node.now, in_bulk=True)
-    node.forwarder.decided(node.world, [], {VIP + 1: Shares({FIRST: 1, SECOND: 1})}, node.now)
+    node.forwarder.moves.decided(node.world, [], {VIP + 1: Shares({FIRST: 1, SECOND: 1})}, node.now)
     assert node.order().policies is None
     assert node.forwarder.wake_at(node.now) == node.now + NEXT_BATCH_S
     if end == "last batch":
@@ -691,8 +691,8 @@ def test_no_rules_are_requested_while_many_more_shares_follow(end) -> None:
 def test_the_grace_periods_of_a_lost_node_end_together_although_its_ips_take_several_steps() -> None:
     node = after_a_move()
     many = [VIP + number for number in range(1, IPS_PER_STEP + 11)]
-    node.forwarder.decided(node.world, [], dict.fromkeys(many, Shares({FIRST: 1})), node.now)
-    node.forwarder.decided(node.world, [], dict.fromkeys(many, Shares({SECOND: 1})), node.now)
+    node.forwarder.moves.decided(node.world, [], dict.fromkeys(many, Shares({FIRST: 1})), node.now)
+    node.forwarder.moves.decided(node.world, [], dict.fromkeys(many, Shares({SECOND: 1})), node.now)
     node.hosts = a_table(members={THIRD})
     lost_at = node.now
     node.order()
