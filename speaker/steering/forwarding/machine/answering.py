@@ -22,6 +22,7 @@ from typing import Final
 from config.model import IPAddress
 from speaker.decide.buckets import ALL
 from speaker.gossip.ring_messages import RingQuery
+from speaker.steering.forwarding.machine import reports
 from speaker.steering.forwarding.machine.asking import Asker
 from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.model.startup import ForwardingPhase
@@ -60,8 +61,7 @@ class Answerer:
             self.deferred.append(RingQuery(query.node, tuple(map(str, later)), joining=True))
         is_all_deferred = bool(later) and not at_once
         if not is_all_deferred:
-            answer = state.reports(now).answer(query.node, at_once, is_join_query=not query.is_poll)
-            state.outbox.append((query.node, answer))
+            state.outbox += reports.answers(state, [query.node], at_once, now, is_join_query=not query.is_poll)
 
     def _can_answer(self, query: RingQuery) -> bool:
         """Return whether this speaker knows enough to answer (reason 1)."""

@@ -28,6 +28,7 @@ from speaker.decide.peer_table import PeerTable
 from speaker.decide.plan import Plan
 from speaker.decide.world import World
 from speaker.gossip.ring_messages import Message, Outbox, RingQuery
+from speaker.steering.forwarding.machine import reports
 from speaker.steering.forwarding.machine.answering import Answerer
 from speaker.steering.forwarding.machine.asking import Asker
 from speaker.steering.forwarding.machine.move_follower import MoveFollower
@@ -163,7 +164,7 @@ class Forwarder:
 
         if now >= state.poll_at and state.review.draining and not self.is_behind:
             state.poll_at = now + POLL_INTERVAL_S
-            state.outbox += state.reports(now).periodic_messages(state.is_loaded)
+            state.outbox += reports.periodic_messages(state, now)
         return self._loader_request()
 
     @property

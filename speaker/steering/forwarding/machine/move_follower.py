@@ -23,6 +23,7 @@ from speaker.decide.direct_return import Shares
 from speaker.decide.plan import Decision
 from speaker.decide.reason import Reason
 from speaker.decide.world import World
+from speaker.steering.forwarding.machine import reports
 from speaker.steering.forwarding.machine.asking import Asker
 from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.ring_state.frozen_shares import RejoinDelays, frozen_shares_in
@@ -132,5 +133,5 @@ class MoveFollower:
         state = self._state
         shares = state.placement.shares
         if rejoined := self.rejoin_delays.take_due(now):  # This also ends the delays that are over.
-            state.outbox += state.reports(now).answers(rejoined, shares)
+            state.outbox += reports.answers(state, rejoined, shares, now)
         self.follow_shares(shares, now)

@@ -1,4 +1,4 @@
-"""Builds what this speaker says about an IP's connections: answers to queries, periodic messages, and counts for operators.
+"""Builds what this speaker says about an IP's connections: answers to queries, and periodic messages.
 
 Example: an IP moves from node a to node b, while a has 12 connections. `buckets` always means "keep me in these rings".
 
@@ -14,135 +14,129 @@ A draining node also sends its answer unasked, as a periodic *report*. pending_q
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL, NONE, BucketSet
 from speaker.decide.time_limits import RULES_LEASE_S
 from speaker.gossip.ring_messages import Outbox, RingAnswer, RingQuery, as_text, sorted_texts
+from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.model.draining import DrainProgress
-from speaker.steering.forwarding.model.next_hops import Policies
 from speaker.steering.forwarding.model.rings import Rings
-from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
-from speaker.steering.forwarding.ring_state.placement import Placement
 
 
-@dataclass(frozen=True, slots=True)
-class ReportBuilder:
-    """Builds messages and statistics from a read-only view of which nodes have connections to each IP."""
+def periodic_messages(state: ForwardingState, now: float) -> Outbox:
+    """Return the periodic messages: a poll to each draining node, and a report to the nodes that forward to this one.
 
-    me: NodeName
-    placement: Placement
-    draining: Mapping[IPAddress, Rings]
-    """The IPs for which some node drains. No other has anything to poll or report."""
-    loaded: Policies
-    """For each IP, a description of the forwarding rules that are in the kernel."""
-    peers: PeerStatus
-    now: float
+    A poll also tells its recipient that this node's rules are loaded, so an IP is left out until they are.
+    """
+    to_poll: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
+    to_report_to: set[NodeName] = set()
+    for address, rings in state.review.draining.items():
+        members = rings.drains.keys() & state.peers.table.members.keys()  # No other node would get the message.
+        if members and state.is_loaded(address):
+            buckets = rings.buckets_to_report()
+            for node in members:
+                to_poll[node][address] = buckets
+        if _must_report(rings, state.me):
+            drained_here = rings.drained_by(state.me)
+            to_report_to |= rings.others_in(drained_here)
+    outbox: Outbox = [(node, _poll(state.me, to_poll[node])) for node in sorted(to_poll)]
+    if to_report_to:
+        outbox += answers(state, sorted(to_report_to), asked=(), now=now)
+    return outbox
 
-    def periodic_messages(self, is_loaded: Callable[[IPAddress], bool]) -> Outbox:
-        """Return the periodic messages: a poll to each draining node, and a report to the nodes that forward to this one.
 
-        A poll also tells its recipient that this node's rules are loaded, so an IP is left out until it `is_loaded`.
-        """
-        to_poll: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
-        to_report_to: set[NodeName] = set()
-        for address, rings in self.draining.items():
-            members = rings.drains.keys() & self.peers.table.members.keys()  # No other node would get the message.
-            if members and is_loaded(address):
-                buckets = rings.buckets_to_report()
-                for node in members:
-                    to_poll[node][address] = buckets
-            if self._must_report(rings):
-                drained_here = rings.drained_by(self.me)
-                to_report_to |= rings.others_in(drained_here)
-        outbox: Outbox = [(node, self._poll(to_poll[node])) for node in sorted(to_poll)]
-        if to_report_to:
-            outbox += self.answers(sorted(to_report_to), asked=())
-        return outbox
+def _poll(me: NodeName, with_rules: Mapping[IPAddress, BucketSet]) -> RingQuery:
+    addresses = sorted_texts(frozenset(with_rules))
+    only_some_buckets = {ip: buckets for ip, buckets in with_rules.items() if buckets != ALL}  # ALL is the default.
+    return RingQuery(me, addresses, buckets=as_text(only_some_buckets))
 
-    def _poll(self, with_rules: Mapping[IPAddress, BucketSet]) -> RingQuery:
-        addresses = sorted_texts(frozenset(with_rules))
-        only_some_buckets = {ip: buckets for ip, buckets in with_rules.items() if buckets != ALL}  # ALL is the default.
-        return RingQuery(self.me, addresses, buckets=as_text(only_some_buckets))
 
-    def answer(self, to: NodeName, asked: Iterable[IPAddress], *, is_join_query: bool = False) -> RingAnswer:
-        """Build the answer to node `to`, about the `asked` IPs and the IPs that this node drains."""
-        _, answer = next(self.answers([to], asked, is_join_query=is_join_query))
-        return answer
+def answers(
+    state: ForwardingState,
+    recipients: Iterable[NodeName],
+    asked: Iterable[IPAddress],
+    now: float,
+    *,
+    is_join_query: bool = False,
+) -> Iterator[tuple[NodeName, RingAnswer]]:
+    """Yield the answer for each recipient, about the `asked` IPs and the IPs that this node drains.
 
-    def answers(
-        self, recipients: Iterable[NodeName], asked: Iterable[IPAddress], *, is_join_query: bool = False
-    ) -> Iterator[tuple[NodeName, RingAnswer]]:
-        """Yield the answer() for each recipient. What they have in common is worked out once, because it covers many IPs."""
-        owners = self.placement.owners.by_ip
-        # This is the answer for an IP without rings, whose connections are all on its owner. The loop below corrects the rest.
-        buckets = {ip: ALL if owners.get(ip) == self.me else NONE for ip in asked}
-        tracked = self.placement.rings
-        reported = {ip: tracked[ip] for ip in buckets if ip in tracked}
-        reported |= {ip: rings for ip, rings in self.draining.items() if self._must_report(rings)}
-        counted: dict[str, Rings] = {}
-        in_same_rings: set[NodeName] = set()
-        for address, rings in reported.items():
-            buckets[address] = rings.buckets_to_report()
-            if not is_join_query:  # These buckets can wait for a later answer. But a join query is answered only once.
-                buckets[address] -= self._not_loaded(address, rings)
-            in_same_rings |= rings.others_in(rings.buckets_of(self.me))
-            if rings.own_drain is not None and rings.own_drain.counts is not None:
-                counted[str(address)] = rings
-        bucket_texts = as_text(buckets)
-        absent = self._without_speaker(reported)
-        in_use = {ip: rings for ip, rings in counted.items() if rings.own_drain is not None and rings.own_drain.counts}
-        without_connections = dict.fromkeys(counted, 0)
-        for to in recipients:
-            connections = without_connections | {ip: self._connections_for(to, rings) for ip, rings in in_use.items()}
-            others = tuple(sorted(in_same_rings - {to}))  # The sender of a join query asks these nodes next.
-            other_absent = {node: texts for node, texts in absent.items() if node != to}
-            yield to, RingAnswer(self.me, connections, bucket_texts, others, other_absent)
+    What the answers have in common is worked out once, because it covers many IPs.
+    """
+    owners = state.placement.owners.by_ip
+    # This is the answer for an IP without rings, whose connections are all on its owner. The loop below corrects the rest.
+    buckets = {ip: ALL if owners.get(ip) == state.me else NONE for ip in asked}
+    tracked = state.placement.rings
+    reported = {ip: tracked[ip] for ip in buckets if ip in tracked}
+    reported |= {ip: rings for ip, rings in state.review.draining.items() if _must_report(rings, state.me)}
+    counted: dict[str, Rings] = {}
+    in_same_rings: set[NodeName] = set()
+    for address, rings in reported.items():
+        buckets[address] = rings.buckets_to_report()
+        if not is_join_query:  # These buckets can wait for a later answer. But a join query is answered only once.
+            buckets[address] -= _not_loaded(state, address, rings)
+        in_same_rings |= rings.others_in(rings.buckets_of(state.me))
+        if rings.own_drain is not None and rings.own_drain.counts is not None:
+            counted[str(address)] = rings
+    bucket_texts = as_text(buckets)
+    absent = _without_speaker(state, reported, now)
+    in_use = {ip: rings for ip, rings in counted.items() if rings.own_drain is not None and rings.own_drain.counts}
+    without_connections = dict.fromkeys(counted, 0)
+    for to in recipients:
+        connections = without_connections | {ip: _connections_for(to, rings, state.me) for ip, rings in in_use.items()}
+        others = tuple(sorted(in_same_rings - {to}))  # The sender of a join query asks these nodes next.
+        other_absent = {node: texts for node, texts in absent.items() if node != to}
+        yield to, RingAnswer(state.me, connections, bucket_texts, others, other_absent)
 
-    def _must_report(self, rings: Rings) -> bool:
-        """Return whether this node must report on an IP unasked: it still has old connections, or the last has just ended."""
-        own = rings.own_drain
-        if own is None:
-            return False
-        has_just_drained = own.progress is DrainProgress.EMPTY
-        return has_just_drained or own.connections_in(rings.drained_by(self.me)) > 0
 
-    def _not_loaded(self, address: IPAddress, rings: Rings) -> BucketSet:
-        """Return the hash buckets that are assigned to this node, but that its loaded rules still forward to another.
+def _must_report(rings: Rings, me: NodeName) -> bool:
+    """Return whether this node must report on an IP unasked: it still has old connections, or the last has just ended."""
+    own = rings.own_drain
+    if own is None:
+        return False
+    has_just_drained = own.progress is DrainProgress.EMPTY
+    return has_just_drained or own.connections_in(rings.drained_by(me)) > 0
 
-        Those rules would not send a packet round the ring, so other nodes must not rely on this one for these buckets yet.
-        """
-        if address not in self.loaded:
-            return NONE
-        forwarded_to_server = self.loaded[address].outside  # By the loaded rules, this node is not in these buckets' rings.
-        return rings.held_by(self.me) & forwarded_to_server
 
-    def _connections_for(self, server: NodeName, rings: Rings) -> int:
-        """Return how many of this node's draining connections are counted in the report to `server`.
+def _not_loaded(state: ForwardingState, address: IPAddress, rings: Rings) -> BucketSet:
+    """Return the hash buckets that are assigned to this node, but that its loaded rules still forward to another.
 
-        If b and c each hold some of this node's buckets, each is told only about its own, so no connection is shown twice.
-        """
-        drained = rings.drained_by(self.me)
-        all_buckets_have_one_ring = len(rings.buckets_by_ring) == 1
-        counted = drained if all_buckets_have_one_ring else drained & rings.held_by(server)
-        assert rings.own_drain is not None
-        return rings.own_drain.connections_in(counted)
+    Those rules would not send a packet round the ring, so other nodes must not rely on this one for these buckets yet.
+    """
+    policy = state.loaded.in_effect.get(address)
+    if policy is None:
+        return NONE
+    forwarded_to_server = policy.outside  # By the loaded rules, this node is not in these buckets' rings.
+    return rings.held_by(state.me) & forwarded_to_server
 
-    def _without_speaker(self, reported: Mapping[IPAddress, Rings]) -> dict[NodeName, dict[str, str]]:
-        """Return the buckets of the draining nodes that cannot answer for themselves, by node and IP.
 
-        For example, c's speaker has crashed, but its kernel still serves connections. A new server learns of those only here.
-        """
-        absent: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
-        for address, rings in reported.items():
-            for node, drain in rings.drains.items():
-                is_confirmed_and_healthy = not drain.is_guess and not drain.fault  # A guess is only presumed to drain.
-                if self.peers.has_speaker(node) or not is_confirmed_and_healthy:
-                    continue
-                # Without a limit, the speakers would keep reminding each other of a node whose speaker never returns.
-                # After RULES_LEASE_S without a speaker, that node's rules have expired anyway.
-                if self.now < drain.heard_at + RULES_LEASE_S:
-                    absent[node][address] = rings.drained_by(node)
-        return {node: as_text(buckets) for node, buckets in absent.items()}
+def _connections_for(server: NodeName, rings: Rings, me: NodeName) -> int:
+    """Return how many of this node's draining connections are counted in the report to `server`.
+
+    If b and c each hold some of this node's buckets, each is told only about its own, so no connection is shown twice.
+    """
+    drained = rings.drained_by(me)
+    all_buckets_have_one_ring = len(rings.buckets_by_ring) == 1
+    counted = drained if all_buckets_have_one_ring else drained & rings.held_by(server)
+    assert rings.own_drain is not None
+    return rings.own_drain.connections_in(counted)
+
+
+def _without_speaker(state: ForwardingState, reported: Mapping[IPAddress, Rings], now: float) -> dict[NodeName, dict[str, str]]:
+    """Return the buckets of the draining nodes that cannot answer for themselves, by node and IP.
+
+    For example, c's speaker has crashed, but its kernel still serves connections. A new server learns of those only here.
+    """
+    absent: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
+    for address, rings in reported.items():
+        for node, drain in rings.drains.items():
+            is_confirmed_and_healthy = not drain.is_guess and not drain.fault  # A guess is only presumed to drain.
+            if state.peers.has_speaker(node) or not is_confirmed_and_healthy:
+                continue
+            # Without a limit, the speakers would keep reminding each other of a node whose speaker never returns.
+            # After RULES_LEASE_S without a speaker, that node's rules have expired anyway.
+            if now < drain.heard_at + RULES_LEASE_S:
+                absent[node][address] = rings.drained_by(node)
+    return {node: as_text(buckets) for node, buckets in absent.items()}

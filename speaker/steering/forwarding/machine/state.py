@@ -18,7 +18,6 @@ from speaker.decide.peer_table import PeerTable
 from speaker.decide.world import World
 from speaker.gossip.ring_messages import Outbox
 from speaker.steering.forwarding.machine.announcement_delays import AnnouncementDelays
-from speaker.steering.forwarding.machine.reports import ReportBuilder
 from speaker.steering.forwarding.machine.review import Review
 from speaker.steering.forwarding.model.loader_requests import RulesLoaded
 from speaker.steering.forwarding.model.next_hops import Policies
@@ -79,7 +78,3 @@ class ForwardingState:
     def is_all_loaded(self) -> bool:
         """Return whether the rules in the kernel are the ones last requested for every IP."""
         return self.policies == self.loaded.in_effect
-
-    def reports(self, now: float) -> ReportBuilder:
-        """Return a builder of messages and statistics about which nodes currently have connections to each IP."""
-        return ReportBuilder(self.me, self.placement, self.review.draining, self.loaded.in_effect, self.peers, now)
