@@ -320,7 +320,7 @@ def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, s
         except AssertionError:
             for node, speaker in controls.speakers().items():
                 for ip, rings in speaker.steering.steering.forwarding.forwarder.state.placement.rings.items():
-                    found = [ring for ring, buckets in rings.buckets_by_ring.items() if clients.bucket in buckets]
+                    found = [ring for ring, buckets in rings.map.buckets_by_ring.items() if clients.bucket in buckets]
                     site.note(f"RINGS on {node} for {ip}: {found}, joining {clients.bucket in rings.joining}")
             raise
 

@@ -11,7 +11,7 @@ arrive here before any rule forwards them, and this node would reset them. How l
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Container
 from typing import Final
 
 from config.model import IPAddress
@@ -61,13 +61,11 @@ class AnnouncementDelays:
                 policies.add(requested.get(address))
         # Enough for a failover: the loader has loaded one of those policies, though it may still be copying connections.
         loaded_since_failure = [ip for ip, policies in self._since_failure.items() if loaded.requested.get(ip) in policies]
-        self._end([*overdue, *up_to_date, *loaded_since_failure])
+        for address in (*overdue, *up_to_date, *loaded_since_failure):
+            self.until.pop(address, None)
+            self._since_failure.pop(address, None)
 
     def end_all(self) -> None:
         """Release all delayed announcements without waiting for their rules."""
-        self._end(list(self.until))
-
-    def _end(self, addresses: Iterable[IPAddress]) -> None:
-        for address in addresses:
-            self.until.pop(address, None)
-            self._since_failure.pop(address, None)
+        self.until.clear()
+        self._since_failure.clear()

@@ -90,8 +90,7 @@ class Answerer:
             if drains_here:
                 self._awaiting_rules.add(address)
                 self._asker.ask(query.node, [address], now)
-        # The rings track those connections now, so they no longer count as inherited.
-        state.inherited = state.inherited.without_connections_to(self._awaiting_rules)
+        state.inherited.forget_connections_to(self._awaiting_rules)
 
     def retry_deferred(self, now: float) -> None:
         """Try each deferred query once more."""

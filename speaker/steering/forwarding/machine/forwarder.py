@@ -20,8 +20,6 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from typing import Final
 
-from msgspec.structs import replace
-
 from config.model import IPAddress, ServiceKey
 from speaker.decide.buckets import BucketSet
 from speaker.decide.peer_table import PeerTable
@@ -84,7 +82,7 @@ class Forwarder:
         if stops:
             state.placement.forget_rings()
         if resumes:  # The node may have accepted connections meanwhile. None has conntrack read again.
-            state.inherited = replace(state.inherited, with_connections=None)
+            state.inherited.with_connections = None
         if starts:
             self.moves.follow_shares(state.placement.shares, now)
             take_over(state, self._asker, now)  # Finds out who has connections from before the start.
@@ -120,9 +118,9 @@ class Forwarder:
         state = self.state
         match result:
             case loader_requests.RulesFound():  # The previous speaker has left them.
-                state.inherited = replace(state.inherited, in_rules=result.named)
+                state.inherited.in_rules = result.named
             case loader_requests.ConnectionsFound():  # They are from before this speaker's start.
-                state.inherited = replace(state.inherited, with_connections=result.addresses)
+                state.inherited.with_connections = result.addresses
             case loader_requests.RulesLoaded():
                 self._rules_changed(result, now)
             case loader_requests.RulesLost():  # Another program has deleted the table.
@@ -137,7 +135,7 @@ class Forwarder:
         """Record the rules that are now in the kernel. They replace any rules of the previous speaker."""
         state = self.state
         state.loaded = loaded
-        state.inherited = replace(state.inherited, in_rules=frozenset())
+        state.inherited.in_rules = frozenset()
         self.advance(PhaseEvent.NO_INHERITED_RULES, now)
         state.poll_at = now
 
@@ -183,7 +181,7 @@ class Forwarder:
         if now >= self._next_review_at(now):
             self._to_purge |= state.review.step(state.peers, now, cut_off=cut_off)
         if state.phase.has_plan:  # The connections to an IP with rings are tracked there, and no longer count as inherited.
-            state.inherited = state.inherited.without_connections_to(state.placement.rings)
+            state.inherited.forget_connections_to(state.placement.rings)
 
     def _send_queries(self, now: float) -> None:
         """Queue the queries that are due. Give all up if a delayed announcement cannot wait any longer for its rules."""

@@ -118,7 +118,7 @@ def _connections_for(server: NodeName, rings: Rings, me: NodeName) -> int:
     If b and c each hold some of this node's buckets, each is told only about its own, so no connection is shown twice.
     """
     drained = rings.drained_by(me)
-    all_buckets_have_one_ring = len(rings.buckets_by_ring) == 1
+    all_buckets_have_one_ring = len(rings.map.buckets_by_ring) == 1
     counted = drained if all_buckets_have_one_ring else drained & rings.held_by(server)
     assert rings.own_drain is not None
     return rings.own_drain.connections_in(counted)

@@ -48,7 +48,7 @@ class RingMap:
 
     @cached_property
     def contested(self) -> BucketSet:
-        """The buckets whose ring has several nodes."""
+        """The buckets whose ring has several nodes. This node is one of them, or only the server would be stored."""
         return BucketSet.union(self.drained.values())
 
     def _by_node(self, positions: slice) -> Mapping[NodeName, BucketSet]:

@@ -23,13 +23,12 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping
 
 from config.model import NodeName
 from speaker.decide.buckets import ALL, NONE, Assignment, BucketSet
 from speaker.steering.forwarding.model import ring_map
 from speaker.steering.forwarding.model.draining import POLL_INTERVAL_S, UPDATE_GRACE_S, DrainProgress, OwnDrain, PeerDrain
-from speaker.steering.forwarding.model.ring_map import Ring, RingChange, with_draining, with_server, without_draining
+from speaker.steering.forwarding.model.ring_map import RingChange, with_draining, with_server, without_draining
 
 
 class Rings:
@@ -56,11 +55,6 @@ class Rings:
     # Roles
 
     @property
-    def buckets_by_ring(self) -> Mapping[Ring, BucketSet]:
-        """Each ring, with the buckets that have it."""
-        return self.map.buckets_by_ring
-
-    @property
     def is_draining(self) -> bool:
         """Whether any node still serves old connections whose hash bucket has moved to another node."""
         return bool(self.drains) or self.own_drain is not None
@@ -78,7 +72,7 @@ class Rings:
     @property
     def awaits_server_rules(self) -> bool:
         """Whether the server of a ring that this node is in has yet to say that its rules are loaded."""
-        return bool(self.joining & self.contested())
+        return bool(self.joining & self.map.contested)
 
     def buckets_of(self, node: NodeName) -> BucketSet:
         """Return the hash buckets in which a node may have connections, new or draining."""
@@ -91,11 +85,6 @@ class Rings:
     def drained_by(self, node: NodeName) -> BucketSet:
         """Return the hash buckets in which a node only finishes old connections."""
         return self.map.drained.get(node, NONE)
-
-    def contested(self) -> BucketSet:
-        """Return the hash buckets in which both this node and another may have connections."""
-        # A ring that lacks this node is stored with its server alone.
-        return self.map.contested
 
     def buckets_to_report(self) -> BucketSet:
         """Return the hash buckets in whose rings this node asks the other speakers to keep it.
@@ -259,7 +248,7 @@ class Rings:
         unconfirmed = () if change is without_draining else tuple(self.unconfirmed)
         self.map = ring_map.changed(before, buckets, change, node, self._me, unconfirmed)
         # Where no other node is in the ring, the rules stop recording connections, so a later move needs a copy of conntrack.
-        self.fresh &= self.contested()
+        self.fresh &= self.map.contested
         if self.map is not before:
             self._update_drains(now)
 

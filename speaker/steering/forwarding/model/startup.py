@@ -13,11 +13,9 @@ at TAKING_OVER when it can.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
-
-import msgspec
-from msgspec.structs import replace
 
 from config.model import IPAddress
 from speaker.steering.forwarding.model.next_hops import Hop
@@ -104,7 +102,8 @@ def next_phase(phase: ForwardingPhase, event: PhaseEvent) -> ForwardingPhase:
     return TRANSITIONS[event].get(phase, phase)
 
 
-class InheritedState(msgspec.Struct, frozen=True):
+@dataclass(slots=True)
+class InheritedState:
     """The forwarding rules and connections that were in the kernel when this speaker started."""
 
     in_rules: frozenset[IPAddress | Hop] = frozenset()
@@ -133,8 +132,7 @@ class InheritedState(msgspec.Struct, frozen=True):
             return True
         return self.has_rules_for(address) or address in self.with_connections
 
-    def without_connections_to(self, addresses: Iterable[IPAddress]) -> InheritedState:
-        """Return a copy whose `with_connections` lacks these IPs, for use once their rings account for the connections."""
-        if not self.with_connections:
-            return self
-        return replace(self, with_connections=self.with_connections.difference(addresses))
+    def forget_connections_to(self, addresses: Iterable[IPAddress]) -> None:
+        """Take these IPs out of `with_connections`, because their rings now account for the connections."""
+        if self.with_connections:
+            self.with_connections = self.with_connections.difference(addresses)

@@ -58,7 +58,7 @@ def policy_for(
         return None
 
     # Without shares, all buckets have one ring. So several rings mean that direct server return is just starting or ending.
-    has_shares = has_established_shares or len(rings.buckets_by_ring) > 1
+    has_shares = has_established_shares or len(rings.map.buckets_by_ring) > 1
     # With shares, new connections are forwarded too. But another node's health probe is meant for this node, and must stay.
     probe_sources = neighbors.node_ips(address.version) if has_shares else frozenset()
     # The trip round the ring is of use to UDP only if it can end at an old flow: here, or on a peer that is not skipped.

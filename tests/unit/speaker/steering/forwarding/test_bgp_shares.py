@@ -261,11 +261,11 @@ def test_full_ring_keeps_this_node_and_drops_unconfirmed_nodes_first():
     rings = Rings("me", {"me": ALL})
     for node in "abcdef":
         rings.assign({node: ALL}, 0)
-    assert list(rings.buckets_by_ring) == [("f", "e", "d", "c", "me")]
+    assert list(rings.map.buckets_by_ring) == [("f", "e", "d", "c", "me")]
     rings.remove("c", ALL, 0)
     rings.add("guess", ALL, 0)
     rings.add("answered", ALL, 0)
-    assert list(rings.buckets_by_ring) == [("f", "e", "d", "me", "answered")]
+    assert list(rings.map.buckets_by_ring) == [("f", "e", "d", "me", "answered")]
 
 
 @pytest.mark.parametrize(

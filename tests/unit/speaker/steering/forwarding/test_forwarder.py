@@ -591,7 +591,7 @@ def test_a_server_that_is_new_to_some_rings_still_gets_the_packets_of_the_others
     rings = Rings(FIRST, {FIRST: ALL})
     rings.add(SECOND, ONE, now=0)
     rings.assign({SECOND: ALL}, now=0)
-    found = compute_next_hops(FIRST, RingLayout(tuple(rings.buckets_by_ring.items()), rings.joining), HOPS.get)
+    found = compute_next_hops(FIRST, RingLayout(tuple(rings.map.buckets_by_ring.items()), rings.joining), HOPS.get)
     assert {one.buckets: one.server for one in found} == {ONE: HOPS[SECOND], ALL - ONE: None}
 
 
@@ -746,7 +746,7 @@ def test_a_routed_ip_that_layer_2_announces_too_follows_its_shares_and_afterward
     assert not placement.rings
 
     node.elect(SECOND)
-    assert placement.rings[VIP].buckets_by_ring == {(SECOND, THIRD): ALL}
+    assert placement.rings[VIP].map.buckets_by_ring == {(SECOND, THIRD): ALL}
 
 
 def test_a_change_of_a_service_matters_only_if_its_ip_has_rings() -> None:
@@ -764,7 +764,7 @@ def test_when_a_bgp_ip_gets_shares_every_node_may_have_connections_in_any_bucket
     placement = Placement("a")
     shares = Shares({"a": 1, "b": 1}, absent={"c": 1}, routed=True)
     placement.share_follower.follow({VIP: shares}, FrozenShares(), ForwardingPhase.ACTIVE, now=0)
-    assert placement.rings[VIP].buckets_by_ring == {("a", "b"): shares.assignment["a"], ("b", "a"): shares.assignment["b"]}
+    assert placement.rings[VIP].map.buckets_by_ring == {("a", "b"): shares.assignment["a"], ("b", "a"): shares.assignment["b"]}
     assert placement.take_moves() == {VIP: {"b", "c"}}
 
 
@@ -803,7 +803,7 @@ def test_a_full_ring_loses_an_unconfirmed_node_or_else_its_oldest_node(unconfirm
         add = rings.add if node == unconfirmed else rings.add_confirmed
         add(node, ALL, now=0)
     rings.assign({"z": ALL}, now=0)
-    (ring,) = rings.buckets_by_ring
+    (ring,) = rings.map.buckets_by_ring
     assert len(ring) == RING_MAX
     assert set("zabcde") - set(ring) == {dropped}
 
@@ -811,7 +811,7 @@ def test_a_full_ring_loses_an_unconfirmed_node_or_else_its_oldest_node(unconfirm
 def test_a_change_of_affinity_puts_every_node_into_every_ring() -> None:
     rings = Rings("a", {"a": ONE, "b": ALL - ONE})
     rings.rehash(by_client=True, now=0)
-    assert rings.buckets_by_ring == {("a", "b"): ONE, ("b", "a"): ALL - ONE}
+    assert rings.map.buckets_by_ring == {("a", "b"): ONE, ("b", "a"): ALL - ONE}
 
 
 def test_a_successor_that_the_tunnel_does_not_reach_is_a_gap() -> None:
