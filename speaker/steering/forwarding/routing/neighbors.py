@@ -2,14 +2,12 @@
 
 next_hops_by_device() puts three steps together, and caches the result:
 
-    links()               the interfaces on which an IP's packets arrive (ip_links.py)
+    IpLinks.links()       the interfaces on which an IP's packets arrive (ip_links.py)
     hop()                 a node's end of the tunnel; a node that the tunnel does not reach gets no packets
     compute_next_hops()   which node of a ring comes after this one (ring_order.py)
 """
 
 from __future__ import annotations
-
-from typing import NamedTuple
 
 from config.model import IPAddress, NodeName
 from speaker.decide.health import NodeHealth, Steers
@@ -21,13 +19,6 @@ from speaker.steering.forwarding.routing.ip_links import IpLinks
 from speaker.steering.forwarding.routing.ring_order import compute_next_hops
 
 _CACHED_NEXT_HOPS_MAX = 256
-
-
-class _NextHopsKey(NamedTuple):
-    """The key of the next-hop cache: IPs with equal keys are forwarded alike."""
-
-    layout: RingLayout
-    link_indexes: tuple[int, ...]
 
 
 class Neighbors:
@@ -43,7 +34,7 @@ class Neighbors:
         self._tunnel = TunnelState()
         self._ip_links = IpLinks(world)
         # Caches, because many IPs have the same nodes.
-        self._next_hops: dict[_NextHopsKey, NextHopsByDevice] = {}
+        self._next_hops: dict[tuple[RingLayout, tuple[int, ...]], NextHopsByDevice] = {}
         self._node_ips: dict[int, frozenset[IPAddress]] = {}
 
     def update(self, world: World) -> None:
@@ -64,13 +55,9 @@ class Neighbors:
         self._next_hops.clear()
         return newly_open
 
-    def links(self, address: IPAddress, *, routed: bool = False) -> list[Link]:
-        """Return the interfaces on which an IP's packets arrive."""
-        return self._ip_links.links(address, routed=routed)
-
     def devices(self, address: IPAddress, *, routed: bool) -> list[next_hops.Device]:
-        """Return links() in the form that the nftables rules need."""
-        return [self._device(link) for link in self.links(address, routed=routed)]
+        """Return the interfaces on which an IP's packets arrive, in the form that the nftables rules need."""
+        return [self._device(link) for link in self._ip_links.links(address, routed=routed)]
 
     def _device(self, link: Link) -> next_hops.Device:
         return next_hops.device(link, self._world.links, self._tunnel.end)
@@ -97,14 +84,14 @@ class Neighbors:
 
         `layout` has the IP's rings. IPs with the same layout and interfaces share one cached object.
         """
-        links = self.links(address, routed=routed)
-        key = _NextHopsKey(layout, tuple(link.index for link in links))
+        links = self._ip_links.links(address, routed=routed)
+        key = (layout, tuple(link.index for link in links))
         by_device = self._next_hops.get(key)
         if by_device is None:
             if len(self._next_hops) >= _CACHED_NEXT_HOPS_MAX:
                 self._next_hops.clear()
-            found = compute_next_hops(self._world.me, layout, self.hop)
-            by_device = self._next_hops[key] = tuple((self._device(link), found) for link in links) if found else ()
+            hops = compute_next_hops(self._world.me, layout, self.hop)
+            by_device = self._next_hops[key] = tuple((self._device(link), hops) for link in links) if hops else ()
         return by_device
 
     def node_ips(self, version: int) -> frozenset[IPAddress]:

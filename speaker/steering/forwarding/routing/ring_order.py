@@ -31,7 +31,7 @@ from speaker.steering.forwarding.model.ring_map import Ring
 def compute_next_hops(me: NodeName, layout: RingLayout, hop_to: Callable[[NodeName], Hop | None]) -> tuple[NextHops, ...]:
     """Return the next hops for an IP's packets, grouped by the hash buckets that are forwarded alike.
 
-    `hop_to` returns a node's IP or MAC address on the link; None if the node is not there.
+    `hop_to` returns a node's end of the tunnel; None if the tunnel does not reach it.
     """
     view = _RingView(me, layout, hop_to)
     # Rings with the same next hops from this node are merged. The keys have no buckets, which are filled in at the end.
@@ -102,28 +102,19 @@ class _RingView(msgspec.Struct, frozen=True):
 
         up_to_date = [node for node in others if node not in self.layout.outdated]
         postponed = [node for node in others if node in self.layout.outdated and node != server]
-        if postponed:
-            return self._hop_with_postponed(others, up_to_date, visited_last=postponed[0])
-        if not up_to_date:  # Only the outdated server is left.
-            return RingHop(self.hop_to(server), size)
+        if not up_to_date:
+            visited_last = postponed[0] if postponed else server
+            return RingHop(self.hop_to(visited_last), size)
 
         next_hop = self.hop_to(up_to_date[0])
+        if postponed:
+            # Example: on node b, with the others [c, d, a] and c outdated, the next node is d. c was next, and is now last.
+            was_next = postponed[0] == others[0]
+            return RingHop(next_hop, size, outdated=self.hop_to(postponed[0]), outdated_is_next=was_next)
         if self.me == server and len(up_to_date) > 1:
             # A node that has not heard of the ring's last node yet sends the packet back early. The server corrects that.
             return RingHop(next_hop, size, final=self.hop_to(up_to_date[-1]))
         return RingHop(next_hop, size)
-
-    def _hop_with_postponed(self, others: list[NodeName], up_to_date: list[NodeName], visited_last: NodeName) -> RingHop:
-        """Return this node's step on a ring with an outdated draining node, which a packet visits after those up to date.
-
-        Example: on node b, with the others [c, d, a] and c outdated, the next node is d. c was next, and is now last.
-        """
-        size = len(others) + 1
-        if not up_to_date:
-            return RingHop(self.hop_to(visited_last), size)
-        next_hop = self.hop_to(up_to_date[0])
-        was_next = visited_last == others[0]
-        return RingHop(next_hop, size, outdated=self.hop_to(visited_last), outdated_is_next=was_next)
 
     def _in_order(self, nodes: Iterable[NodeName]) -> list[NodeName]:
         """Return the other reachable nodes in forwarding order: by name, starting after this node and wrapping around.

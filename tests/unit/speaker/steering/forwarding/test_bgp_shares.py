@@ -19,7 +19,7 @@ from speaker.steering.forwarding.bgp import segment
 from speaker.steering.forwarding.bgp.shares import routed_pool
 from speaker.steering.forwarding.direct_return import BULK_FACTOR, DirectReturn
 from speaker.steering.forwarding.model.rings import Rings
-from speaker.steering.forwarding.routing.neighbors import Neighbors
+from speaker.steering.forwarding.routing.ip_links import IpLinks
 from speaker.steering.forwarding.tunnel.layout import unplugged_subnets
 from tests.support.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
 
@@ -200,9 +200,9 @@ def test_annotated_local_service_keeps_the_shares_of_layer_2_if_route_failover_h
 def test_routed_ip_is_forwarded_on_the_link_where_arp_reaches_it_too():
     service_lan = a_link("eth1", 3, subnets=(ip_network("192.0.2.0/24"),))
     config = replace(CONFIG, l2_advertisements=(an_advertisement(),))
-    neighbors = Neighbors(world(config=config, links=(UPLINK, service_lan)))
-    assert neighbors.links(IP, routed=True) == [UPLINK, service_lan]
-    assert neighbors.links(IP, routed=False) == [service_lan]
+    ip_links = IpLinks(world(config=config, links=(UPLINK, service_lan)))
+    assert ip_links.links(IP, routed=True) == [UPLINK, service_lan]
+    assert ip_links.links(IP, routed=False) == [service_lan]
 
 
 def test_implied_shares_have_no_series_and_no_event_but_are_in_the_status():
