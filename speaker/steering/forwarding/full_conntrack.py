@@ -23,30 +23,21 @@ Entries expire in batches, so an overflowing table is not at its limit in every 
 """
 
 
-class FullConntrack:
-    """Tracks whether a full conntrack table explains this node's NotForwarding fault.
+def explains_fault(world: World, read_sysctl: ReadSysctl, *, did_before: bool) -> bool:
+    """Return whether this node is NotForwarding because of a full conntrack table.
 
     The explanation is kept until the fault ends, because the table may have room again before a probe succeeds.
     """
+    health = world.cluster.health.get(world.me)
+    faults = health.faults if health else ()
+    # A fault is `recovering` when its check passes again, but it has not been cleared yet.
+    probes_fail = any(fault.check is Check.NOT_FORWARDING and not fault.recovering for fault in faults)
+    return probes_fail and (did_before or _is_full(read_sysctl))
 
-    def __init__(self, read_sysctl: ReadSysctl) -> None:
-        self.explains_fault = False
-        self._read_sysctl = read_sysctl
 
-    def follow(self, world: World) -> None:
-        """Update `explains_fault`, by checking the conntrack table while this node is NotForwarding."""
-        health = world.cluster.health.get(world.me)
-        faults = health.faults if health else ()
-        # A fault is `recovering` when its check passes again, but it has not been cleared yet.
-        probes_fail = any(fault.check is Check.NOT_FORWARDING and not fault.recovering for fault in faults)
-        if not probes_fail:
-            self.explains_fault = False
-        elif not self.explains_fault:
-            self.explains_fault = self._is_full()
-
-    def _is_full(self) -> bool:
-        entries = self._read_sysctl(ENTRIES)
-        limit = self._read_sysctl(LIMIT)
-        if not entries or not limit:  # A limit of 0 means none.
-            return False
-        return entries >= FULL_RATIO * limit
+def _is_full(read_sysctl: ReadSysctl) -> bool:
+    entries = read_sysctl(ENTRIES)
+    limit = read_sysctl(LIMIT)
+    if not entries or not limit:  # A limit of 0 means none.
+        return False
+    return entries >= FULL_RATIO * limit

@@ -27,8 +27,7 @@ from speaker.decide.steering_facts import SteeringFacts
 from speaker.gossip.membership import Membership
 from speaker.gossip.ring_messages import Message
 from speaker.inputs.observe import Observer
-from speaker.steering.forwarding import published
-from speaker.steering.forwarding.full_conntrack import FullConntrack
+from speaker.steering.forwarding import full_conntrack, published
 from speaker.steering.forwarding.loading.loader import TICK_S, Loader, Watched
 from speaker.steering.forwarding.machine.forwarder import Forwarder
 from speaker.steering.forwarding.machine.move_follower import Change
@@ -96,7 +95,7 @@ class ConnectionForwarding:
         self.loader = Loader(environment, self._on_result)
         """It runs nft and reads conntrack in the background."""
         self.tunnel = Tunnel(observer.world, self._follow_tunnel, environment, open_tunnel)
-        self._full_conntrack = FullConntrack(environment.host.read_sysctl)
+        self._conntrack_full = False
         self._move_readiness = MoveReadiness(plan, self._state.neighbors)
         self.problems = ForwardingProblems(self.forwarder, environment, self.loader, self.tunnel, self._move_readiness)
         self._inbox: deque[Message] = deque()
@@ -277,6 +276,7 @@ class ConnectionForwarding:
         """Tell the other speakers whether this node forwards (`Steers`), and whether it can serve what they forward."""
         world = self._observer.world
         tunnel = self.tunnel.state
-        self._full_conntrack.follow(world)
-        steering_facts = replace(tunnel.steering_facts, conntrack_full=self._full_conntrack.explains_fault)
+        read_sysctl = self._environment.host.read_sysctl
+        self._conntrack_full = full_conntrack.explains_fault(world, read_sysctl, did_before=self._conntrack_full)
+        steering_facts = replace(tunnel.steering_facts, conntrack_full=self._conntrack_full)
         self._publish(published.steers(self._state.phase, tunnel, world), steering_facts)
