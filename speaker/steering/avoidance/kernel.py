@@ -9,19 +9,17 @@ their clients reach another Pod when they reconnect. Some redirects apply only t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final
 
-from config.model import IPAddress
 from config.networks import Network
 from metallb_py.kernel.host import Conntrack, NftTable
 from metallb_py.kernel.netfilter.flows import FlowGroup, Frontend
 from metallb_py.kernel.netfilter.ruleset import Ruleset
 from metallb_py.kernel.timer import wait_until
 from speaker.steering.avoidance import avoid_rules
-from speaker.steering.avoidance.redirects import Backend, Redirects
+from speaker.steering.avoidance.redirects import Redirects
 from speaker.steering.rule_loading.environment import Environment
 from speaker.steering.rule_loading.job import LONGEST_RETRY_S, Job
 from speaker.steering.rule_loading.kernel_support import SAMPLE_IP, close_table, find_obstacle
@@ -30,36 +28,9 @@ RENEW_S: Final = 0.5
 """How often the table's timeout is renewed. Without renewal, as after a crash of the speaker, the rules stop matching."""
 
 
-class _Rules(NamedTuple):
-    """All that the table's rules depend on, in the order of the parameters of avoid_rules.render()."""
-
-    backends: Mapping[Frontend, tuple[Backend, ...]]
-    """The Pods that get the new connections to each IP and port."""
-    own_only: AbstractSet[Frontend]
-    """The IPs and ports that are redirected only if the client is this node or one of its Pods."""
-    pod_networks: tuple[Network, ...]
-    """The networks of those Pods."""
-    pod_pairs: AbstractSet[tuple[IPAddress, IPAddress]]
-    """A local Pod, such as an ingress controller, and a lost Pod whose own IP is redirected for it."""
-    with_short_lease: AbstractSet[Frontend]
-    """The IPs and ports whose rules lapse sooner without a speaker, because they only avoid a node that has just booted."""
-
-
-@dataclass(slots=True)
-class _Wanted:
-    """What the kernel should have."""
-
-    redirects: Redirects
-    pod_networks: tuple[Network, ...] = ()
-    """The networks of this node's Pods, as last read."""
-    to_delete: AbstractSet[FlowGroup] = frozenset()
-    deleted: AbstractSet[FlowGroup] = frozenset()
-    """Those of `to_delete` that are done."""
-
-
-def _rules_for(redirects: Redirects, pod_networks: tuple[Network, ...]) -> _Rules:
-    pairs = redirects.pods.pairs
-    return _Rules(redirects.all_backends, redirects.all_own_only, pod_networks, pairs, redirects.all_precautionary)
+def _rule_inputs(redirects: Redirects, pod_networks: tuple[Network, ...]) -> tuple[Any, ...]:
+    """Return all that the table's rules depend on, as the arguments of avoid_rules.render()."""
+    return redirects.all_backends, redirects.all_own_only, pod_networks, redirects.pods.pairs, redirects.all_precautionary
 
 
 class AvoidanceKernel:
@@ -79,7 +50,7 @@ class AvoidanceKernel:
         self.on_redirects_loaded: list[Callable[[], None]] = []
         """Called after each update of `redirects_loaded`."""
         self.found_redirects = False
-        """Whether redirects were removed whose content is unknown, as after a crash; until cleaned_up() is called."""
+        """Whether redirects were removed whose content is unknown, as after a crash; until udp_cleaner.py resets it."""
         self.deleting = Job("delete the flows to avoided endpoints", self._delete_flows, environment.changed)
         self.finding_pods = Job("read the routes to this node's Pods", self._find_pods, environment.changed)
         self._changed = environment.changed
@@ -89,7 +60,12 @@ class AvoidanceKernel:
         self._pod_routes = environment.pod_routes
         self._now = asyncio.get_running_loop().time
         self._wake = asyncio.Event()
-        self._wanted = _Wanted(Redirects())
+        self._wanted = Redirects()
+        self._to_delete: AbstractSet[FlowGroup] = frozenset()
+        self._deleted: AbstractSet[FlowGroup] = frozenset()
+        """Those of `_to_delete` that are done."""
+        self._pod_networks: tuple[Network, ...] = ()
+        """The networks of this node's Pods, as last read."""
         self._pod_networks_loaded: tuple[Network, ...] = ()
 
     def want(self, redirects: Redirects, to_delete: AbstractSet[FlowGroup]) -> None:
@@ -97,18 +73,13 @@ class AvoidanceKernel:
 
         Each group of flows is deleted only once, for as long as it stays in `to_delete`.
         """
-        wanted = self._wanted
-        if redirects is wanted.redirects and to_delete is wanted.to_delete:
+        if redirects is self._wanted and to_delete is self._to_delete:
             return
-        wanted.redirects = redirects
-        wanted.to_delete = to_delete
-        wanted.deleted = wanted.deleted & to_delete
+        self._wanted = redirects
+        self._to_delete = to_delete
+        self._deleted = self._deleted & to_delete
         self._wake.set()
         self.finding_pods.wake.set()
-
-    def cleaned_up(self) -> None:
-        """Record that the flows of the `found_redirects` have been dealt with."""
-        self.found_redirects = False
 
     async def stop(self) -> None:
         """Delete the table. Call it after the tasks have ended."""
@@ -146,14 +117,14 @@ class AvoidanceKernel:
 
     async def _update_redirects(self) -> None:
         """Renew the lease, and load the wanted redirects if their rules differ from the loaded ones."""
-        wanted = self._wanted.redirects
+        wanted = self._wanted
         needs_pod_networks = bool(wanted.all_own_only)
-        pod_networks = self._wanted.pod_networks if needs_pod_networks else ()
-        rules = _rules_for(wanted, pod_networks)
-        loaded_rules = _rules_for(self.redirects_loaded, self._pod_networks_loaded)
+        pod_networks = self._pod_networks if needs_pod_networks else ()
+        inputs = _rule_inputs(wanted, pod_networks)
+        loaded_inputs = _rule_inputs(self.redirects_loaded, self._pod_networks_loaded)
         table_exists = self._table.renew()
-        if not table_exists or rules != loaded_rules:
-            await self._table.load(avoid_rules.render(*rules))
+        if not table_exists or inputs != loaded_inputs:
+            await self._table.load(avoid_rules.render(*inputs))
         self._set_loaded(wanted)
         self._pod_networks_loaded = pod_networks
         self.deleting.wake.set()
@@ -163,22 +134,22 @@ class AvoidanceKernel:
 
         Redirects for outside clients do not wait for this, because a large routing table takes seconds to read.
         """
-        if not self._wanted.redirects.all_own_only:
+        if not self._wanted.all_own_only:
             return None
         networks = await self._pod_routes.networks()
-        if networks != self._wanted.pod_networks:
-            self._wanted.pod_networks = networks
+        if networks != self._pod_networks:
+            self._pod_networks = networks
             self._wake.set()
         return self._pod_routes.fresh_until
 
     async def _delete_flows(self) -> None:
         """Delete only flows whose redirect is loaded. Otherwise their next packet could go to the same endpoint."""
         redirected = set(self.redirects_loaded.all_flows)  # Comparing with its keys() would hash each IP again.
-        avoided_by_rules = self._wanted.to_delete & redirected
-        due = avoided_by_rules - self._wanted.deleted
+        avoided_by_rules = self._to_delete & redirected
+        due = avoided_by_rules - self._deleted
         if due:
             await self._conntrack.delete_flows(due)
-            self._wanted.deleted |= due & self._wanted.to_delete
+            self._deleted |= due & self._to_delete
 
     async def _keep_updated(self) -> None:
         """Keep the DNAT rules up to date, and renew the timeout after which they would stop matching.
@@ -192,7 +163,7 @@ class AvoidanceKernel:
                 await self._update_redirects()
                 self.update_error = ""
             except OSError as error:
-                if not self.redirects_loaded.still_valid(self._wanted.redirects) or not self._table.renew():
+                if not self.redirects_loaded.still_valid(self._wanted) or not self._table.renew():
                     raise
                 self.update_error = str(error)
             if (self.redirects_loaded, self.update_error) != before:

@@ -51,7 +51,7 @@ class UdpCleaner:
         knows_cluster = bool(self._observer.world.cluster.nodes)
         if self._kernel.found_redirects and knows_cluster:  # A speaker that crashed has left its rules.
             await self._inherit()
-            self._kernel.cleaned_up()
+            self._kernel.found_redirects = False
         if due := self._flows.step(self._now()):
             await self._conntrack.delete_flows(due)
             self._flows.deleted(due)

@@ -38,5 +38,5 @@ async def test_a_failed_deletion_is_retried_unless_the_node_has_returned(tmp_pat
         assert deleted.read_text().split() == ([] if node_returns else ["198.18.0.1"])
         repaired.touch()
         await doom(*FLOWS)
-        await until(lambda: len(kernel._wanted.deleted) == 2, "both deletions")
+        await until(lambda: len(kernel._deleted) == 2, "both deletions")
         assert sorted(deleted.read_text().split()) == ["198.18.0.1", "198.18.0.2"]
