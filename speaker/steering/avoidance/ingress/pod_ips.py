@@ -59,7 +59,7 @@ class PodIpPlanner:
         self.workloads = self.coverage.workloads
         """Knows which Pods are stateless, from reading one Pod of each workload."""
         self.isolate = isolate
-        self._relevant = RelevantServices(self.caches, self.workloads)
+        self._relevant = RelevantServices(self.caches, self.workloads.samples)
         self._changed_services: set[ServiceKey] = set()
         # The arguments and the result of the last update().
         self._failed: AbstractSet[NodeName] = frozenset()
@@ -177,10 +177,11 @@ class PodIpPlanner:
             service = self.caches.cached_service(key)
             if service is not None and service.spec.session_affinity == "ClientIP":
                 return f"Service {key} has sessionAffinity"
-        nature = self.workloads.nature(services, candidate.name)
-        claim_is_waived = nature is Nature.HAS_CLAIM and candidate.opted_in  # A Service's annotation asks for fast failover.
-        if nature is not Nature.STATELESS and not claim_is_waived:
-            return _WHY_NOT_REPLACEABLE[nature]
-        if not self.workloads.has_owner(services, candidate.name):
+        sample = self.workloads.samples.find_in_any(services, candidate.name)
+        # A Service's annotation may ask for fast failover.
+        claim_is_waived = sample.nature is Nature.HAS_CLAIM and candidate.opted_in
+        if sample.nature is not Nature.STATELESS and not claim_is_waived:
+            return _WHY_NOT_REPLACEABLE[sample.nature]
+        if not sample.has_owner:
             return "it belongs to no workload, such as a Deployment"
         return ""

@@ -21,7 +21,7 @@ from metallb_py.kube.objects import Service
 from speaker.decide.world import World
 from speaker.steering.avoidance.endpoint_slices import Caches, addresses_of, endpoints_in
 from speaker.steering.avoidance.replaceable.failover_coverage import without_marks
-from speaker.steering.avoidance.replaceable.workloads import Workloads
+from speaker.steering.avoidance.replaceable.workload_samples import Samples
 
 
 class ServiceSnapshot(NamedTuple):
@@ -39,12 +39,12 @@ class RelevantServices:
     In all methods, `avoided` has the nodes whose Pod IPs are redirected, and `failed` those of them that are silent.
     """
 
-    def __init__(self, caches: Caches, workloads: Workloads) -> None:
+    def __init__(self, caches: Caches, samples: Samples) -> None:
         self.snapshots: dict[ServiceKey, ServiceSnapshot] = {}
         self.lost_ips: set[str] = set()
         """The IPs of the endpoints on the avoided nodes."""
         self._caches = caches
-        self._workloads = workloads
+        self._samples = samples
         self._complete_for: AbstractSet[NodeName] = frozenset()
         """The avoided nodes of the last update() that ran to its end."""
 
@@ -103,7 +103,7 @@ class RelevantServices:
         # Fast failover sets the Pods of a failed node to not ready, one by one. These "marks" do not change the redirects.
         slices = [without_marks(endpoint_slice, failed) for endpoint_slice in self._caches.slices_of(key)]
         contents = [(endpoint_slice.ports, endpoint_slice.endpoints) for endpoint_slice in slices]
-        return ServiceSnapshot(self._caches.cached_service(key), contents, self._workloads.pods_read(key))
+        return ServiceSnapshot(self._caches.cached_service(key), contents, self._samples.pods_read(key))
 
     def _endpoint_ips_on(self, nodes: AbstractSet[NodeName], services: Iterable[ServiceKey]) -> set[str]:
         addresses: set[str] = set()

@@ -55,7 +55,7 @@ class FailoverCoverage:
         for candidate in self.candidates(node, lost, slices, world):
             if candidate.name == pod and not candidate.objection:
                 services = sorted(map(ServiceKey, candidate.services))
-                return candidate.opted_in or self.workloads.is_stateless(services, pod)
+                return candidate.opted_in or self.workloads.samples.find_in_any(services, pod).is_stateless
         return False
 
 

@@ -89,5 +89,5 @@ class WorkloadExchange:
             adopted = self._workloads.adopt(message.samples)
             for listener in self.listeners:
                 listener(adopted)
-        elif samples := self._workloads.export(message.services):
+        elif samples := self._workloads.samples.export(message.services):
             self._send(message.node, SamplesAnswer(samples))

@@ -8,7 +8,7 @@ left when its node dies. So one Pod of each workload, its *sample*, is read befo
     3. next_unread()   returns web-6d4f8-x7k2p, which workload_reader.py fetches from the API server.
     4. record()        stores it in workload_samples.py. `web` counts as changed again, since it may have another workload.
 
-From then on, nature() and is_stateless() answer for every Pod named web-6d4f8-*.
+From then on, `samples` answers for every Pod named web-6d4f8-*.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from speaker.decide.failover_scope import Scope
 from speaker.decide.world import World
 from speaker.gossip.messages import SharedSamples
 from speaker.steering.avoidance.endpoint_slices import Caches, endpoints_in, pod_name
-from speaker.steering.avoidance.replaceable.workload_samples import Nature, Samples
+from speaker.steering.avoidance.replaceable.workload_samples import Samples
 
 SERVICES_PER_STEP: Final = 200
 """The size of a batch of changed Services."""
@@ -51,7 +51,7 @@ class Workloads:
         """The queue of Services to check for new workloads."""
         self._unread: OrderedDict[ServiceKey, None] = OrderedDict()
         """The queue of Services that have a workload without a sample."""
-        self._samples = Samples()
+        self.samples = Samples()
 
     @property
     def unread(self) -> Collection[ServiceKey]:
@@ -84,7 +84,7 @@ class Workloads:
 
     def record(self, unread: Unread, pod: Pod | None) -> None:
         """Store a Pod that was read as a sample. `pod` is None if it is gone or unreadable."""
-        self._samples.record(unread.service, unread.pod, pod)
+        self.samples.record(unread.service, unread.pod, pod)
         self.changed([unread.service])
 
     def _check_service(self, key: ServiceKey, world: World) -> None:
@@ -103,13 +103,13 @@ class Workloads:
     def _forget_former_pods(self, key: ServiceKey) -> None:
         """Drop the samples that are no longer the Service's endpoints. A DaemonSet's new Pods may have another template."""
         current_pods: set[str] = set()
-        if self._samples.pods_read(key) and self._caches.cached_service(key) is not None:
+        if self.samples.pods_read(key) and self._caches.cached_service(key) is not None:
             current_pods = set(map(pod_name, endpoints_in(self._caches.slices_of(key))))
-        self._samples.keep_only(key, current_pods)
+        self.samples.keep_only(key, current_pods)
 
     def _unread_pod(self, key: ServiceKey) -> str:
         """Return the name of a Service's Pod to which no sample applies; empty if there is none."""
-        unknown = (name for name in self._pods_worth_reading(key) if self._samples.find(key, name) is None)
+        unknown = (name for name in self._pods_worth_reading(key) if self.samples.find(key, name) is None)
         return next(unknown, "")
 
     def _pods_worth_reading(self, key: ServiceKey) -> list[str]:
@@ -121,34 +121,10 @@ class Workloads:
         nodes = {endpoint.node_name for endpoint in pods}
         return list(map(pod_name, pods)) if len(nodes) > 1 else []
 
-    # What the samples say.
-
-    def nature(self, services: Iterable[ServiceKey], pod: str) -> Nature:
-        """Return whether another Pod can take the connections to this Pod's IP (Nature.STATELESS), or why not."""
-        return self._samples.find_in_any(services, pod).nature
-
-    def is_stateless(self, services: Iterable[ServiceKey], pod: str) -> bool:
-        """Return whether a Pod is known to have no state. Unlike for nature(), it may use the host network."""
-        return self._samples.find_in_any(services, pod).is_stateless
-
-    def has_owner(self, services: Iterable[ServiceKey], pod: str) -> bool:
-        """Return whether a controller has made a Pod. Only then are Pods with similar names its replicas."""
-        return self._samples.find_in_any(services, pod).has_owner
-
-    def pods_read(self, service: ServiceKey) -> frozenset[str]:
-        """Return the names of the Pods that were read as samples of a Service's workloads."""
-        return self._samples.pods_read(service)
-
-    # Speakers send each other their samples, which saves steps 3 and 4.
-
-    def export(self, services: Iterable[ServiceKey]) -> SharedSamples:
-        """Return the samples of these Services for another speaker."""
-        return self._samples.export(services)
-
     def adopt(self, exported: SharedSamples) -> list[ServiceKey]:
-        """Store another speaker's samples of the `unread` Services, and return those Services."""
+        """Store another speaker's samples of the `unread` Services, which saves steps 3 and 4. Return those Services."""
         adopted = [key for key in exported if key in self._unread]
         for key in adopted:
-            self._samples.adopt(key, exported[key])
+            self.samples.adopt(key, exported[key])
         self.changed(adopted)
         return adopted

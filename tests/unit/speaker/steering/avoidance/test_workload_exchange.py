@@ -84,8 +84,8 @@ class Speakers:
 
     def knows_all(self, name):
         workloads = self.running[name].workloads
-        last = workloads.nature([f"default/database-{WORKLOADS - 3}"], "other-3")
-        web = workloads.nature(["default/web"], "web-3")
+        last = workloads.samples.find_in_any([f"default/database-{WORKLOADS - 3}"], "other-3").nature
+        web = workloads.samples.find_in_any(["default/web"], "web-3").nature
         return not workloads.unread and (last, web) == (Nature.IN_STATEFUL_SET, Nature.STATELESS)
 
 
@@ -169,7 +169,7 @@ def test_an_answer_counts_only_for_current_pods_and_known_natures():
         }
         speakers.deliver("n00", msgspec.json.encode(SamplesAnswer(samples)))
         await asyncio.sleep(0.1)
-        assert speakers.running["n00"].workloads.export(samples) == {}
+        assert speakers.running["n00"].workloads.samples.export(samples) == {}
 
     play(script)
 
