@@ -31,7 +31,6 @@ class AvoidanceReporter:
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
         self.avoided: Mapping[NodeName, str] = {}
         self.redirects = Redirects()
-        self.pod_redirects = PodRedirects()
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
@@ -99,5 +98,4 @@ class AvoidanceReporter:
             node_events.warn(self._recorder, node, "ConnectionsRedirected", note)
         for node in sorted(self._redirected_from - nodes):
             self._log.info("connections_no_longer_redirected", member=node)
-        self.pod_redirects = redirects
         self._redirected_from = nodes
