@@ -216,6 +216,16 @@ class Endpoint(ApiStruct, frozen=True, kw_only=True):
         """Whether it terminates, but still serves. kube-proxy uses such endpoints if none is ready."""
         return self.is_terminating and self.is_presumed_to_serve
 
+    @property
+    def is_usable_by_proxy(self) -> bool:
+        """Whether kube-proxy may send it new connections."""
+        return self.is_ready or self.is_fallback
+
+    @property
+    def is_really_ready(self) -> bool:
+        """Whether it is ready, serving and not terminating. With publishNotReadyAddresses, `ready` alone says nothing."""
+        return self.is_ready and self.is_presumed_to_serve and not self.is_terminating
+
 
 class EndpointPort(ApiStruct, frozen=True, kw_only=True):
     """A port that the endpoints of a slice listen on."""

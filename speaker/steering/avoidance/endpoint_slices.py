@@ -47,8 +47,7 @@ def endpoints_in(slices: Iterable[EndpointSlice]) -> Iterator[Endpoint]:
 
 def nodes_in_use(slices: Iterable[EndpointSlice]) -> set[str | None]:
     """Return the nodes that have an endpoint which kube-proxy may use."""
-    usable = (endpoint for endpoint in endpoints_in(slices) if endpoint.is_ready or endpoint.is_fallback)
-    return {endpoint.node_name for endpoint in usable}
+    return {endpoint.node_name for endpoint in endpoints_in(slices) if endpoint.is_usable_by_proxy}
 
 
 def has_hints(slices: Iterable[EndpointSlice]) -> bool:
@@ -109,15 +108,7 @@ def service_endpoints(
                 continue
             if endpoint.addresses:
                 pod = (endpoint_slice.metadata.namespace, pod_name(endpoint))
-                yield ServiceEndpoint(key, pod, endpoint.node_name, endpoint.addresses[0], _is_really_ready(endpoint), ports)
-
-
-def _is_really_ready(endpoint: Endpoint) -> bool:
-    """Return whether an endpoint is ready, serving and not terminating.
-
-    With publishNotReadyAddresses every endpoint is `ready`, and only the other conditions tell.
-    """
-    return endpoint.is_ready and endpoint.is_presumed_to_serve and not endpoint.is_terminating
+                yield ServiceEndpoint(key, pod, endpoint.node_name, endpoint.addresses[0], endpoint.is_really_ready, ports)
 
 
 def _tcp_ports(endpoint_slice: EndpointSlice) -> Iterator[int]:

@@ -168,8 +168,7 @@ class LostEndpoints:
         """Return whether a remembered endpoint belongs on the former node, given how the slices list its IP now."""
         if listed is None or node in self._absences.booted:
             return True
-        is_usable = listed.is_ready or listed.is_fallback
-        return not is_usable and not self._is_away(node)
+        return not listed.is_usable_by_proxy and not self._is_away(node)
 
     def _is_away(self, node: NodeName) -> bool:
         return node in self._absences.down or node in self._absences.missing
