@@ -15,7 +15,6 @@ from typing import Final, NamedTuple, Protocol
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import Endpoint, EndpointSlice, Service
 from speaker.decide.world import World
-from speaker.lost_pods import workload_of
 
 OTHER_PROXY_LABEL: Final = "service.kubernetes.io/service-proxy-name"
 """kube-proxy ignores a Service with this label."""
@@ -89,12 +88,6 @@ class ServiceEndpoint(NamedTuple):
         """Whether the endpoint's targetRef is a Pod."""
         _, name = self.pod
         return bool(name)
-
-    @property
-    def workload(self) -> str:
-        """The workload of its Pod."""
-        _, name = self.pod
-        return workload_of(name)
 
 
 def service_endpoints(

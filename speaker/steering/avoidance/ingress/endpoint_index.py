@@ -11,6 +11,7 @@ from collections.abc import Set as AbstractSet
 
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import EndpointSlice
+from speaker.lost_pods import workload_of
 from speaker.steering.avoidance.ending.lost_endpoints import is_former
 from speaker.steering.avoidance.endpoint_slices import ServiceEndpoint, is_ip, service_endpoints
 
@@ -21,46 +22,40 @@ class EndpointIndex:
     def __init__(self, slices: Mapping[ServiceKey, Sequence[EndpointSlice]]) -> None:
         self._by_service: dict[ServiceKey, list[ServiceEndpoint]] = defaultdict(list)
         self._by_pod: dict[tuple[str, str], list[ServiceEndpoint]] = defaultdict(list)
-        self._by_ip: dict[str, list[ServiceEndpoint]] = defaultdict(list)
-        self._services_on: dict[str | None, set[ServiceKey]] = defaultdict(set)
+        self.by_ip: dict[str, list[ServiceEndpoint]] = defaultdict(list)
+        self.services_on: dict[str | None, set[ServiceKey]] = defaultdict(set)
+        """The Services that have an endpoint on each node."""
         for key, service_slices in slices.items():
             for endpoint in service_endpoints(key, service_slices):
                 self._by_service[key].append(endpoint)
                 self._by_pod[endpoint.pod].append(endpoint)
-                self._by_ip[endpoint.address].append(endpoint)
-                self._services_on[endpoint.node].add(key)
-        for ip, endpoints in self._by_ip.items():  # An IP that a Pod has now no longer means the one that had it.
+                self.by_ip[endpoint.address].append(endpoint)
+                self.services_on[endpoint.node].add(key)
+        for ip, endpoints in self.by_ip.items():  # An IP that a Pod has now no longer means the one that had it.
             current = [endpoint for endpoint in endpoints if not is_former(endpoint.node or "")]
-            self._by_ip[ip] = current or endpoints
-
-    def services_on(self, node: NodeName) -> set[ServiceKey]:
-        """Return the Services that have an endpoint on a node."""
-        return self._services_on[node]
+            self.by_ip[ip] = current or endpoints
 
     def ips_of(self, pod: tuple[str, str], node: NodeName) -> list[str]:
         """Return the valid IPs that a Pod has on a node, sorted."""
         addresses = {endpoint.address for endpoint in self._by_pod[pod] if endpoint.node == node}
         return sorted(filter(is_ip, addresses))
 
-    def with_ip(self, ip: str) -> list[ServiceEndpoint]:
-        """Return the endpoints that have an IP."""
-        return self._by_ip[ip]
-
     def services_with(self, ip: str) -> set[ServiceKey]:
         """Return the Services that list an IP."""
-        return {endpoint.service for endpoint in self._by_ip[ip]}
+        return {endpoint.service for endpoint in self.by_ip[ip]}
 
     def services_by_port(self, ip: str) -> dict[int, set[ServiceKey]]:
         """Return the TCP ports with which an IP is listed, in ascending order, each with the Services that list it."""
         services: dict[int, set[ServiceKey]] = defaultdict(set)
-        for endpoint in self._by_ip[ip]:
+        for endpoint in self.by_ip[ip]:
             for port in endpoint.ports:
                 services[port].add(endpoint.service)
         return {port: services[port] for port in sorted(services)}
 
     def workload_of(self, ip: str) -> str:
         """Return the workload of the Pod with an IP: web-6d4f8 for the Pod web-6d4f8-x7k2p."""
-        return self._by_ip[ip][0].workload
+        _, name = self.by_ip[ip][0].pod
+        return workload_of(name)
 
     def ready_pods(self, key: ServiceKey, port: int, unusable: AbstractSet[NodeName]) -> set[tuple[str, str | None]]:
         """Return the IP and the node of each ready Pod that serves a port for a Service, except on the `unusable` nodes."""

@@ -92,12 +92,9 @@ class RelevantServices:
         if is_our_load_balancer:
             nodes.add(world.me)
         for endpoint in endpoints_in(self._caches.slices_of(key)):
-            if endpoint.node_name in nodes or self._has_lost_ip(endpoint.addresses):
+            if endpoint.node_name in nodes or not self.lost_ips.isdisjoint(endpoint.addresses):
                 return True
-        return self._has_lost_ip(addresses_of(self._caches.cached_service(key)))
-
-    def _has_lost_ip(self, addresses: Iterable[str]) -> bool:
-        return not self.lost_ips.isdisjoint(addresses)
+        return not self.lost_ips.isdisjoint(addresses_of(self._caches.cached_service(key)))
 
     def _snapshot(self, key: ServiceKey, failed: AbstractSet[NodeName]) -> ServiceSnapshot:
         # Fast failover sets the Pods of a failed node to not ready, one by one. These "marks" do not change the redirects.

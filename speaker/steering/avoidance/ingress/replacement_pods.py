@@ -78,7 +78,6 @@ class ReplacementChooser:
         self.redirects = PodRedirects()
         self._me = me
         self._clients = clients
-        self._client_ips = {client: parse_ip(client) for client in clients}
         self._slices = slices
         self._unreliable = unreliable
         self._headless = headless
@@ -94,14 +93,14 @@ class ReplacementChooser:
 
     def slices_on(self, node: NodeName) -> list[EndpointSlice]:
         """Return all slices of the Services that have an endpoint on a node."""
-        services = sorted(self._endpoints.services_on(node))
+        services = sorted(self._endpoints.services_on[node])
         return [endpoint_slice for key in services for endpoint_slice in self._slices[key]]
 
     def add(self, candidate: Candidate, node: NodeName, unusable: AbstractSet[NodeName]) -> None:
         """Redirect each IP and port of the lost Pod `candidate` on `node`, to Pods that are not on an `unusable` node."""
         pod = (candidate.namespace, candidate.name)
         for lost_ip in self._endpoints.ips_of(pod, node):
-            endpoints = self._endpoints.with_ip(lost_ip)
+            endpoints = self._endpoints.by_ip[lost_ip]
             another_pod_has_ip = any(endpoint.pod != pod or endpoint.node != node for endpoint in endpoints)
             if another_pod_has_ip or lost_ip in self._non_pods:
                 continue
@@ -163,7 +162,7 @@ class ReplacementChooser:
         backends: list[Backend] = [(parse_ip(ip), lost.port) for ip in replacements]
         redirects.backends[Frontend(lost_ip, "tcp", lost.port)] = tuple(backends)
         for client in clients:
-            client_ip = self._client_ips[client]
+            client_ip = parse_ip(client)
             redirects.pairs.add((client_ip, lost_ip))
             # For conntrack: the client's open connections that end at the lost Pod.
             redirects.flows[Client(client_ip, "tcp", lost.port), lost_ip] = lost.node
