@@ -14,7 +14,6 @@ Two more words each cover several cases:
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
@@ -65,7 +64,7 @@ class NodeConditions:
         """The nodes that have been away during an outage of the API server or its backoff; None outside such a time."""
 
     def observe(
-        self, world: World, peers: PeerTable, in_use: AbstractSet[str | None], now: float, backoff_ends_at: float = -math.inf
+        self, world: World, peers: PeerTable, in_use: AbstractSet[NodeName], now: float, backoff_ends_at: float
     ) -> None:
         """Update the conditions from the health reports in `world` and the probe results in `peers`.
 
@@ -103,7 +102,7 @@ class NodeConditions:
         self,
         world: World,
         peers: PeerTable,
-        in_use: AbstractSet[str | None],
+        in_use: AbstractSet[NodeName],
         former: AbstractSet[NodeName],
         *,
         watch_is_stale: bool,
@@ -137,7 +136,7 @@ class NodeConditions:
         # Perhaps only this speaker lacks the API server. A node that was back by then is left to kube-proxy, which knows it.
         return {node for node in former if real_node(node) in self._away_with_api}
 
-    def _fault_seems_here(self, world: World, peers: PeerTable, in_use: AbstractSet[str | None]) -> bool:
+    def _fault_seems_here(self, world: World, peers: PeerTable, in_use: AbstractSet[NodeName]) -> bool:
         """Return whether this node has failed itself, or sees more failed nodes with endpoints than working nodes.
 
         If node a finds b and c silent, that is two failed nodes against one working. Probably a has lost its network.

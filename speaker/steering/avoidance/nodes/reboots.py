@@ -46,7 +46,7 @@ class Reboots:
         """The stage of each node, even beyond its time limit, so that it does not begin again."""
 
     def step(
-        self, world: World, peers: PeerTable, in_use: Container[str | None], now: float, backoff_ends_at: float = -math.inf
+        self, world: World, peers: PeerTable, in_use: Container[NodeName], now: float, backoff_ends_at: float = -math.inf
     ) -> None:
         """Advance each node's reboot stage. `in_use` has the missing or failed nodes whose Pods kube-proxy may still use."""
         probed = peers.watched()  # Their speaker is suspected or gone.

@@ -12,7 +12,6 @@ changed are computed again, and in batches, between which the speaker can answer
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
@@ -65,13 +64,10 @@ class ExternalIpPlanner:
         world: World,
         changed: AbstractSet[ServiceKey],
         troubled: AbstractSet[NodeName],
-        now: float = 0.0,
-        backoff_ends_at: float = -math.inf,
-    ) -> set[str | None]:
-        """Queue the Services that have `changed`, or whose redirect has expired.
-
-        Return those of the `troubled` nodes that have an endpoint which kube-proxy may use; see redirect_expiry.py.
-        """
+        now: float,
+        backoff_ends_at: float,
+    ) -> None:
+        """Update `expiry` for the `troubled` nodes, and queue the Services that have `changed` or expired."""
         expired_before = self.expiry.expired
         self._update_expiry(changed, troubled, now)
         self.expiry.expire(now, backoff_ends_at)
@@ -83,7 +79,6 @@ class ExternalIpPlanner:
         if world.cluster.config is not self._world.cluster.config:  # Any Service may have gained or lost its pool.
             self.pending |= dict.fromkeys(world.services)
         self._world = world
-        return set(self.expiry.in_use)
 
     def _update_expiry(self, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName], now: float) -> None:
         if troubled != self._troubled:  # Any Service may have an endpoint on a new node.
