@@ -23,8 +23,7 @@ from dataclasses import dataclass
 
 from config.text import join_limited
 from speaker.steering.forwarding.loading.loader import Loader
-from speaker.steering.forwarding.machine.forwarder import Forwarder
-from speaker.steering.forwarding.model.startup import ForwardingPhase
+from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.routing.move_readiness import MoveReadiness
 from speaker.steering.forwarding.tunnel.runner import Tunnel
 from speaker.steering.rule_loading.environment import Environment
@@ -34,7 +33,7 @@ from speaker.steering.rule_loading.environment import Environment
 class ForwardingProblems:
     """A live view of what keeps this node from forwarding. `environment` has the start-up checks and kube-proxy's state."""
 
-    forwarder: Forwarder
+    state: ForwardingState
     environment: Environment
     loader: Loader
     tunnel: Tunnel
@@ -65,7 +64,7 @@ class ForwardingProblems:
 
     def untested(self) -> str:
         """Return which speakers have yet to answer through the tunnel."""
-        world = self.forwarder.state.world
+        world = self.state.world
         awaited = self.tunnel.state.awaited(world.me, world.cluster)
         return f"no answer through the tunnel yet from {join_limited(awaited, 4)}" if awaited else ""
 
@@ -73,7 +72,7 @@ class ForwardingProblems:
         """Return whether this node has no forwarding rules yet, but should have them soon."""
         if not self.environment.checks.done.is_set():  # The start-up checks are still running.
             return True
-        has_rules = self.forwarder.state.phase is ForwardingPhase.ACTIVE or self._has_inherited_rules()
+        has_rules = self.state.phase.is_ready or bool(self.state.inherited.in_rules)
         if has_rules:
             return False
         proxy = self.environment.proxy
@@ -87,11 +86,7 @@ class ForwardingProblems:
         Until this node has loaded its rules, it may keep packets that it should forward. Other nodes make up for that by
         visiting it last, which works for only one such node at a time.
         """
-        phase = self.forwarder.state.phase
+        phase = self.state.phase
         is_loading = phase.can_forward and not phase.is_ready
-        is_in_use = self._has_inherited_rules() or bool(self.forwarder.state.placement.rings)  # Else no IP needs rules.
+        is_in_use = self.state.inherited.in_rules or self.state.placement.rings  # Else no IP needs rules.
         return "loading the rules of traffic steering" if is_loading and is_in_use else ""
-
-    def _has_inherited_rules(self) -> bool:
-        """Return whether the previous speaker's rules are still in the kernel, and forward some IP."""
-        return bool(self.forwarder.state.inherited.in_rules)

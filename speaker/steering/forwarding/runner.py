@@ -97,7 +97,7 @@ class ConnectionForwarding:
         self.tunnel = Tunnel(observer.world, self._follow_tunnel, environment, open_tunnel)
         self._conntrack_full = False
         self._move_readiness = MoveReadiness(plan, self._state.neighbors)
-        self.problems = ForwardingProblems(self.forwarder, environment, self.loader, self.tunnel, self._move_readiness)
+        self.problems = ForwardingProblems(self._state, environment, self.loader, self.tunnel, self._move_readiness)
         self._inbox: deque[Message] = deque()
         self._pacing = StepPacing()
 

@@ -33,10 +33,10 @@ from speaker.steering.forwarding.machine.move_follower import MoveFollower
 from speaker.steering.forwarding.machine.partitions import PartitionFollower
 from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.machine.takeover import take_over
-from speaker.steering.forwarding.model import loader_requests, startup
+from speaker.steering.forwarding.model import loader_requests
 from speaker.steering.forwarding.model.draining import POLL_INTERVAL_S
 from speaker.steering.forwarding.model.next_hops import Policies
-from speaker.steering.forwarding.model.startup import ForwardingPhase, PhaseEvent
+from speaker.steering.forwarding.model.startup import TRANSITIONS, ForwardingPhase, PhaseEvent
 from speaker.steering.forwarding.model.tunnel import TunnelState
 
 NEXT_BATCH_S: Final = 0.5
@@ -71,7 +71,7 @@ class Forwarder:
         """Apply an event to the start-up phase, and start or stop forwarding if the new phase requires it."""
         state = self.state
         before = state.phase
-        after = startup.next_phase(before, event)
+        after = TRANSITIONS[event].get(before, before)
         state.phase = after
         if event is PhaseEvent.UPDATES_FAIL:  # nft rejects the rules, so waiting for them would only prolong an outage.
             state.announcement_delays.end_all()
@@ -194,7 +194,7 @@ class Forwarder:
         state = self.state
         if not state.phase.has_plan or state.queries.awaited or self.is_behind:
             return None
-        return state.review.policies
+        return dict(state.review.policies)
 
     def _loader_request(self) -> loader_requests.LoaderRequest:
         state = self.state

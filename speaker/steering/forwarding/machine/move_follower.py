@@ -113,7 +113,7 @@ class MoveFollower:
 
         for address, before in newly_won.items():
             # All speakers are also asked about an IP in the previous speaker's rules, and may not have answered yet.
-            has_unknown_ring = address in won_at_start or state.inherited.has_rules_for(address)
+            has_unknown_ring = address in won_at_start or address in state.inherited.in_rules
             if has_unknown_ring or state.placement.needs_rules(address):
                 state.announcement_delays.delay(address, now, is_failover=self._has_winner_failed(before, address))
         if state.phase.has_plan:  # Otherwise takeover.py asks, when the first round of elections is complete.

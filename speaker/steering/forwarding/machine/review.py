@@ -20,7 +20,7 @@ from typing import Final, TypeVar
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL, BucketSet
-from speaker.steering.forwarding.model.next_hops import Policies, Policy, interned
+from speaker.steering.forwarding.model.next_hops import Policy, interned
 from speaker.steering.forwarding.model.rings import Rings
 from speaker.steering.forwarding.ring_state import drain_expiry
 from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
@@ -38,6 +38,8 @@ class Review:
     """The results for each tracked IP. They are current while `placement` has no stale IP."""
 
     def __init__(self, placement: Placement, neighbors: Neighbors) -> None:
+        self.policies: dict[IPAddress, Policy] = {}
+        """The forwarding policy of each IP whose packets can be forwarded to another node."""
         self.draining: dict[IPAddress, Rings] = {}
         """The IPs for which some node drains."""
         self.drained_here: dict[IPAddress, BucketSet] = {}
@@ -48,7 +50,6 @@ class Review:
         """How many old connections this node forwards to each draining node; None until they are counted."""
         self._placement = placement
         self._neighbors = neighbors
-        self._policies: dict[IPAddress, Policy] = {}
         self._draining_peers: dict[IPAddress, Collection[NodeName]] = {}
         self._due_at: dict[IPAddress, float] = {}
         """When an IP needs its next review, even if nothing changes."""
@@ -57,11 +58,6 @@ class Review:
         self._was_cut_off = False
         self._fault_times: drain_expiry.FaultTimes = {}
         """Kept until no IP is stale. So a node's grace periods end together for all IPs, and need only one load of rules."""
-
-    @property
-    def policies(self) -> Policies:
-        """The forwarding policy of each IP whose packets can be forwarded to another node."""
-        return dict(self._policies)
 
     def draining_nodes(self) -> set[NodeName]:
         """Return the other nodes that drain. It matters whether their hosts are alive."""
@@ -92,7 +88,7 @@ class Review:
 
             rings = placement.prune(address)
             policy = None if rings is None else policy_for(address, rings, placement, self._neighbors, peers, now)
-            _put(self._policies, address, None if policy is None else intern_once(policy))
+            _put(self.policies, address, None if policy is None else intern_once(policy))
             has_deadline = rings is not None and due_at < math.inf
             _put(self._due_at, address, due_at if has_deadline else None)
             self._file_drains(address, rings, peers)

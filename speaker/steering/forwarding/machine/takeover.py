@@ -24,7 +24,7 @@ def take_over(state: ForwardingState, asker: Asker, now: float) -> None:
     owners = state.placement.owners
     won_at_start = owners.unsurveyed
     service_ips = state.world.sharers.keys()
-    inherited_ips = [ip for ip in service_ips if inherited.has_rules_for(ip)]
+    inherited_ips = [ip for ip in service_ips if ip in inherited.in_rules]
     forwarded_ips = [*inherited_ips, *state.placement.shares]  # An IP with direct server return always needs rules.
 
     # 1. Where the previous speaker left rules, this node is in effect the owner already, even if it still waits to announce.
@@ -37,7 +37,7 @@ def take_over(state: ForwardingState, asker: Asker, now: float) -> None:
 
     # 3. A node that the inherited rules forward to gets longer to answer, because those rules keep working meanwhile.
     for node in sorted(state.members):
-        if inherited.leads_to(state.neighbors.hop(node)):
+        if state.neighbors.hop(node) in inherited.in_rules:
             wait_s = UPDATE_GRACE_S if state.peers.will_answer(node) else ANSWER_TIMEOUT_S
             asker.ask(node, inherited_ips, now, wait_s)
 

@@ -94,12 +94,7 @@ TRANSITIONS: Final[Mapping[PhaseEvent, Mapping[ForwardingPhase, ForwardingPhase]
         ForwardingPhase.ACTIVE: ForwardingPhase.OFF,
     },
 }
-"""For each event, the phases that it ends, each with the phase that follows."""
-
-
-def next_phase(phase: ForwardingPhase, event: PhaseEvent) -> ForwardingPhase:
-    """Return the next phase. An event that does not apply changes nothing."""
-    return TRANSITIONS[event].get(phase, phase)
+"""For each event, the phases that it ends, each with the phase that follows. In any other phase it changes nothing."""
 
 
 @dataclass(slots=True)
@@ -118,19 +113,11 @@ class InheritedState:
     is a sign that outside clients came here: inherited rules, direct server return, or another speaker's query.
     """
 
-    def has_rules_for(self, address: IPAddress) -> bool:
-        """Return whether the rules left by the previous speaker forward the packets for an external IP."""
-        return address in self.in_rules
-
-    def leads_to(self, hop: Hop | None) -> bool:
-        """Return whether the rules left by the previous speaker forward packets to this next hop."""
-        return hop in self.in_rules
-
     def may_have_connections(self, address: IPAddress) -> bool:
         """Return whether this node may have connections to an IP from before the start."""
         if self.with_connections is None:
             return True
-        return self.has_rules_for(address) or address in self.with_connections
+        return address in self.in_rules or address in self.with_connections
 
     def forget_connections_to(self, addresses: Iterable[IPAddress]) -> None:
         """Take these IPs out of `with_connections`, because their rings now account for the connections."""
