@@ -66,19 +66,24 @@ class ExternalIpPlanner:
         troubled: AbstractSet[NodeName],
         now: float,
         backoff_ends_at: float,
-    ) -> None:
-        """Update `expiry` for the `troubled` nodes, and queue the Services that have `changed` or expired."""
-        expired_before = self.expiry.expired
+    ) -> set[ServiceKey]:
+        """Update `expiry` for the `troubled` nodes, and queue the Services that have `changed`.
+
+        Also queue those whose redirect has just expired or is needed again, and return them.
+        """
+        before = self.expiry.expired
         self._update_expiry(changed, troubled, now)
         self.expiry.expire(now, backoff_ends_at)
-        if self.expiry.expired is not expired_before:
-            newly_expired_or_revived = self.expiry.expired ^ expired_before
-            changed = changed | {key for key, _node in newly_expired_or_revived}
-        load_balancers = [key for key in sorted(changed) if key in world.services or key in self._by_service]
+        expired_or_revived: set[ServiceKey] = set()
+        if self.expiry.expired is not before:
+            expired_or_revived = {key for key, _node in self.expiry.expired ^ before}
+        to_plan = sorted(changed | expired_or_revived)
+        load_balancers = [key for key in to_plan if key in world.services or key in self._by_service]
         self.pending |= dict.fromkeys(load_balancers)
         if world.cluster.config is not self._world.cluster.config:  # Any Service may have gained or lost its pool.
             self.pending |= dict.fromkeys(world.services)
         self._world = world
+        return expired_or_revived
 
     def _update_expiry(self, changed: AbstractSet[ServiceKey], troubled: AbstractSet[NodeName], now: float) -> None:
         if troubled != self._troubled:  # Any Service may have an endpoint on a new node.
