@@ -40,8 +40,6 @@ class AvoidanceKernel:
     """
 
     def __init__(self, environment: Environment) -> None:
-        self.checked = environment.checks.done
-        """Set once this node knows what its kernel and its Service proxy support."""
         self.problem = "it is starting"
         """Why this node cannot load redirects; empty if it can."""
         self.update_error = ""

@@ -89,13 +89,12 @@ class EndpointAvoidance:
         self._endpoint_watch = endpoint_watch
         self._now = asyncio.get_running_loop().time
         self._timer = Timer(self._on_timer)
-        conntrack = environment.host.conntrack
         self.source_nat = SourceNatCheck(environment.proxy_client, step_soon)
         """Reads kube-proxy's settings, some of which rule out redirects of cluster IPs."""
         self.avoider = Avoider(observer, pods, lambda: self.source_nat.objection)
         self.kernel = AvoidanceKernel(environment)
-        self.cleaner = FlowCleaner(observer, peers, self.kernel, conntrack, environment.changed)
-        self.udp_cleaner = UdpCleaner(observer, self.kernel, conntrack, environment.changed)
+        self.cleaner = FlowCleaner(observer, peers, self.kernel, environment)
+        self.udp_cleaner = UdpCleaner(observer, self.kernel, environment)
         self.pings = OldIpPings(ping_pod, peers, self.update_soon, PodBridges(ping_bridge, observer))
         observer.listeners.append(self.avoider.changed)
 

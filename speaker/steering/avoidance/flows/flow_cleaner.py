@@ -9,17 +9,16 @@ the ingress controller would use the same connection for that Pod's requests.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import Final
 
 from config.model import IPAddress, NodeName
-from metallb_py.kernel.host import Conntrack
 from speaker.decide.peer_table import PeerTable
 from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.flows.stale_pod_flows import PodFlows, StalePodFlows
 from speaker.steering.avoidance.kernel import AvoidanceKernel
 from speaker.steering.avoidance.redirects import PodRedirects
+from speaker.steering.rule_loading.environment import Environment
 from speaker.steering.rule_loading.job import Job
 from speaker.steering.rule_loading.pod_networks import NetworkSet
 
@@ -34,14 +33,13 @@ class FlowCleaner:
     Keep `job` running; it is idle while all nodes are healthy.
     """
 
-    def __init__(
-        self, observer: Observer, peers: PeerTable, kernel: AvoidanceKernel, conntrack: Conntrack, changed: Callable[[], None]
-    ) -> None:
-        self.job = Job("delete the flows of redirects that have ended", self._clean, changed)
+    def __init__(self, observer: Observer, peers: PeerTable, kernel: AvoidanceKernel, environment: Environment) -> None:
+        self.job = Job("delete the flows of redirects that have ended", self._clean, environment.changed)
         self._observer = observer
         self._peers = peers
         self._kernel = kernel
-        self._conntrack = conntrack
+        self._conntrack = environment.host.conntrack
+        self._checks = environment.checks
         self._flows = StalePodFlows(observer)
         self._has_inherited = False
         """Whether conntrack has been searched once for the redirected flows that a previous speaker has left."""
@@ -65,7 +63,7 @@ class FlowCleaner:
 
     async def _clean(self) -> float | None:
         knows_cluster = bool(self._observer.world.cluster.nodes)
-        controls_rules = self._kernel.checked.is_set() and not self._kernel.problem
+        controls_rules = self._checks.done.is_set() and not self._kernel.problem
         if not knows_cluster or not controls_rules:
             return None
         if not self._has_inherited:

@@ -8,14 +8,14 @@ deletes those flows once more, after its own rules have dropped the Pod.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from config.model import ServiceKey
-from metallb_py.kernel.host import Conntrack
 from speaker.inputs.observe import Observer
 from speaker.steering.avoidance.flows.inherited_udp_flows import translated_flows, udp_ports
 from speaker.steering.avoidance.flows.stale_udp_flows import StaleUdpFlows
 from speaker.steering.avoidance.kernel import AvoidanceKernel
+from speaker.steering.rule_loading.environment import Environment
 from speaker.steering.rule_loading.job import Job
 
 
@@ -25,11 +25,11 @@ class UdpCleaner:
     Keep `job` running; it is idle while all nodes are healthy.
     """
 
-    def __init__(self, observer: Observer, kernel: AvoidanceKernel, conntrack: Conntrack, changed: Callable[[], None]) -> None:
-        self.job = Job("delete the UDP flows to endpoints that have gone", self._clean, changed)
+    def __init__(self, observer: Observer, kernel: AvoidanceKernel, environment: Environment) -> None:
+        self.job = Job("delete the UDP flows to endpoints that have gone", self._clean, environment.changed)
         self._observer = observer
         self._kernel = kernel
-        self._conntrack = conntrack
+        self._conntrack = environment.host.conntrack
         self._now = asyncio.get_running_loop().time
         self._flows = StaleUdpFlows(observer)
         observer.listeners.append(self._services_changed)
