@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from config.model import NodeName, ServiceKey
-from metallb_py.kube.objects import Endpoint, EndpointConditions, EndpointSlice, Service
+from metallb_py.kube.objects import Endpoint, EndpointConditions, EndpointSlice
 from speaker.steering.avoidance.ending.redirect_expiry import Expired
 from speaker.steering.avoidance.endpoint_slices import Caches, endpoints_in
 
@@ -74,6 +74,9 @@ class LostEndpoints:
     def __init__(self, caches: Caches) -> None:
         self.former_nodes: AbstractSet[NodeName] = frozenset()
         """The former nodes that have an endpoint."""
+        # With slices_of(), these two make it the Caches that the planners see.
+        self.cached_service = caches.cached_service
+        self.services_with_slices = caches.services_with_slices
         self._caches = caches
         self._absences = Absences()
         self._lost: dict[ServiceKey, dict[str, _Lost]] = {}
@@ -84,16 +87,6 @@ class LostEndpoints:
     def is_empty(self) -> bool:
         """Whether no endpoint is remembered."""
         return not self._lost
-
-    # What the planners see.
-
-    def cached_service(self, key: ServiceKey) -> Service | None:
-        """Return a Service."""
-        return self._caches.cached_service(key)
-
-    def services_with_slices(self) -> Iterable[ServiceKey]:
-        """Return the Services that have an EndpointSlice."""
-        return self._caches.services_with_slices()
 
     def slices_of(self, key: ServiceKey) -> Sequence[EndpointSlice]:
         """Return a Service's EndpointSlices, and after them some with its removed endpoints."""

@@ -23,7 +23,7 @@ BLOCKED: Final = f"no other node answers through the tunnel; open UDP port {PORT
 
 
 class Tunnel:
-    """Keep run() running, and call follow() with each snapshot. `changed` is called when there is a new `state`.
+    """Keep run() running, call follow() with each snapshot, and close `device` at the end. A new `state` calls `changed`.
 
     The start-up check ends with the first tests, after half a second at most. They need no memberlist, so a speaker knows
     which nodes it reaches before it joins.
@@ -34,7 +34,7 @@ class Tunnel:
         self._check_done = environment.checks.register("the tunnel")
         self._world = world
         self._changed = changed
-        self._device = open_tunnel(self._answered)
+        self.device = open_tunnel(self._answered)
         self._now = asyncio.get_running_loop().time
         self._started = asyncio.Event()
         self._wake = asyncio.Event()
@@ -79,10 +79,6 @@ class Tunnel:
         finally:
             self._check_done()  # An error here must not keep the speaker from joining.
 
-    async def stop(self, *, remove: bool) -> None:
-        """Stop renewing the tunnel's lease, and perhaps remove it."""
-        await self._device.close(remove=remove)
-
     def _update_layout(self) -> None:
         world = self._world
         inputs = (world.cluster.config, world.cluster.nodes, world.links)
@@ -101,7 +97,7 @@ class Tunnel:
         versions = {span.first.version for span, _ in layout.arrivals} if layout is not None and layout.peers else set()
         await self._return_routes.check(versions, self._now())
         try:
-            is_intact = self._device.renew()
+            is_intact = self.device.renew()
         except OSError:  # configure() names the cause.
             is_intact = False
         if self._error or not is_intact:
@@ -113,7 +109,7 @@ class Tunnel:
             self._error = f"the Node {self._world.me} has no IP address, which the tunnel needs"
             return
         try:
-            self._end = TunnelEnd(await self._device.configure(self._layout), self._layout.mac)
+            self._end = TunnelEnd(await self.device.configure(self._layout), self._layout.mac)
             self._error = ""
         except OSError as error:
             self._error = str(error)
@@ -123,13 +119,13 @@ class Tunnel:
         cluster = self._world.cluster
         for node in self._tests.take_due(self._now(), lambda node: has_tunnel(node, cluster)):
             if node in cluster.nodes:
-                self._device.ask(mac_of(cluster.nodes[node]))
+                self.device.ask(mac_of(cluster.nodes[node]))
         return self._tests.wake_at
 
     def _answered(self, mac: bytes) -> None:
         node = self._nodes_by_mac.get(mac)
         if node is not None and self._tests.answered(node, self._now()):
-            self._device.answer(mac)  # Both directions work, and that node need not find out by itself.
+            self.device.answer(mac)  # Both directions work, and that node need not find out by itself.
             self._wake.set()
 
     def _has_lost_routers(self) -> bool:
