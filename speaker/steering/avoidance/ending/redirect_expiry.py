@@ -39,15 +39,10 @@ class RedirectExpiry:
     def __init__(self) -> None:
         self.expired: Expired = frozenset()
         """The result. It is replaced by a new object whenever it changes."""
+        self.in_use: Counter[NodeName] = Counter()
+        """The troubled nodes that have an endpoint which kube-proxy may use, each with the number of such Services."""
         self._expires_at: dict[ServiceKey, dict[NodeName, float]] = {}
-        self._services_in_use: Counter[NodeName] = Counter()
-        """The number of Services that are in use on each node."""
         self._next_check_at = _NEVER
-
-    @property
-    def in_use(self) -> set[NodeName]:
-        """The troubled nodes that have an endpoint which kube-proxy may use."""
-        return set(self._services_in_use)
 
     @property
     def wake_at(self) -> float | None:
@@ -81,9 +76,9 @@ class RedirectExpiry:
         if after:
             self._expires_at[key] = after
 
-        self._services_in_use.subtract(_nodes_without_expiry(before))
-        self._services_in_use.update(_nodes_without_expiry(after))
-        self._services_in_use = +self._services_in_use  # The unary plus removes the nodes whose count is 0.
+        self.in_use.subtract(_nodes_without_expiry(before))
+        self.in_use.update(_nodes_without_expiry(after))
+        self.in_use = +self.in_use  # The unary plus removes the nodes whose count is 0.
 
         for node in before.keys() | after.keys():
             expires_at = after.get(node, _NEVER)
