@@ -22,20 +22,7 @@ import msgspec
 
 from config.model import IPAddress
 from speaker.bfd.packet import DiscardReason, PacketError, SessionState, decode, encode
-from speaker.bfd.session import (
-    Changed,
-    Disable,
-    Effect,
-    Ended,
-    Ignored,
-    Input,
-    PacketReceived,
-    Resume,
-    SendPacket,
-    Session,
-    SetTimers,
-    Timers,
-)
+from speaker.bfd.session import Changed, Effect, Ended, Ignored, SendPacket, Session, Timers
 
 SINGLE_HOP_PORT: Final = 3784
 MULTIHOP_PORT: Final = 4784
@@ -175,11 +162,11 @@ class Hub:
             if path not in self._sessions:
                 self._begin(config)
                 if config.resumed is not None:
-                    effects += self._deliver(path, Resume(config.resumed.peer), now)
+                    effects += self._translate(path, self._sessions[path].resume(config.resumed.peer, now))
             elif path in self._ending:
                 self._restart_after_end[path] = config
             else:
-                effects += self._deliver(path, SetTimers(config.timers), now)
+                effects += self._translate(path, self._sessions[path].set_timers(config.timers, now))
         return effects
 
     def _begin(self, wanted: SessionConfig) -> None:
@@ -197,11 +184,7 @@ class Hub:
         if path in self._ending:
             return []
         self._ending.add(path)
-        return self._deliver(path, Disable(), now)
-
-    def _deliver(self, path: BfdPath, event: Input, now: float) -> list[HubEffect]:
-        session_effects = self._sessions[path].handle(event, now)
-        return self._translate(path, session_effects)
+        return self._translate(path, self._sessions[path].disable(now))
 
     def receive(self, datagram: Datagram, now: float) -> list[HubEffect]:
         """Decode a datagram and pass it to its session; count and discard it if it has none."""
@@ -217,7 +200,7 @@ class Hub:
         if stats.last_rx_at is not None and session.state is SessionState.UP:
             stats.longest_gap_s = max(stats.longest_gap_s, now - stats.last_rx_at)
         stats.last_rx_at = now
-        return self._translate(path, session.handle(PacketReceived(packet), now))
+        return self._translate(path, session.receive(packet, now))
 
     def _path_of(self, datagram: Datagram, your_discriminator: int) -> BfdPath:
         """Return the path of a packet's session, or raise PacketError."""

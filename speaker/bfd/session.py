@@ -66,31 +66,6 @@ class Timers(msgspec.Struct, frozen=True):
     passive: bool = False
 
 
-class PacketReceived(msgspec.Struct, frozen=True):
-    """Input: a packet of this session arrived."""
-
-    packet: ControlPacket
-
-
-class SetTimers(msgspec.Struct, frozen=True):
-    """Input: the operator changed the timers."""
-
-    timers: Timers
-
-
-class Disable(msgspec.Struct, frozen=True):
-    """Input: take the session administratively down; Ended follows."""
-
-
-class Resume(msgspec.Struct, frozen=True):
-    """Input: this session was up in an earlier process, with the same discriminator; continue it."""
-
-    peer_discriminator: int
-
-
-Input = PacketReceived | SetTimers | Disable | Resume
-
-
 class SendPacket(msgspec.Struct, frozen=True):
     """Effect: send this packet now."""
 
@@ -125,7 +100,10 @@ Effect = SendPacket | Changed | Ignored | Ended
 
 
 class Session:
-    """The state machine of one BFD session. Call handle(), and tick() at wake_at(). Times are monotonic seconds."""
+    """The state machine of one BFD session. Each input returns the packets to send and any change of state.
+
+    Call tick() at wake_at(). Times are monotonic seconds.
+    """
 
     def __init__(self, timers: Timers, discriminator: int, random: Callable[[float], float]) -> None:
         """Create a session in the state Down.
@@ -201,18 +179,6 @@ class Session:
             return self._next_send_at
         return min(self._next_send_at, self._expires_at)
 
-    def handle(self, event: Input, now: float) -> list[Effect]:
-        """Process a received packet or a change of configuration; return the packets to send and any change of state."""
-        match event:
-            case PacketReceived(packet=packet):
-                return self._receive(packet, now)
-            case SetTimers(timers=timers):
-                return self._set_timers(timers, now)
-            case Disable():
-                return self._disable(now)
-            case Resume(peer_discriminator=peer_discriminator):
-                return self._resume(peer_discriminator, now)
-
     def tick(self, now: float) -> list[Effect]:
         """Expire the detection timer and send the periodic packet, if either is due."""
         effects: list[Effect] = []
@@ -233,7 +199,8 @@ class Session:
 
     # Receiving.
 
-    def _receive(self, packet: ControlPacket, now: float) -> list[Effect]:
+    def receive(self, packet: ControlPacket, now: float) -> list[Effect]:
+        """Process a packet of this session."""
         if self.state is SessionState.ADMIN_DOWN:
             return self._receive_in_admin_down(packet, now)
         if packet.required_min_rx_us != self._peer_min_rx_us:
@@ -318,7 +285,8 @@ class Session:
 
     # Configuration.
 
-    def _set_timers(self, timers: Timers, now: float) -> list[Effect]:
+    def set_timers(self, timers: Timers, now: float) -> list[Effect]:
+        """Apply the operator's timers."""
         if timers == self.timers:
             return []
         self._before_interval_change(now)
@@ -339,7 +307,8 @@ class Session:
             self._old_min_rx_us = max(self._old_min_rx_us, before.required_min_rx_us)
         return self._send_and_reschedule(now)
 
-    def _resume(self, peer_discriminator: int, now: float) -> list[Effect]:
+    def resume(self, peer_discriminator: int, now: float) -> list[Effect]:
+        """Continue a session that was up in an earlier process, with the same discriminator."""
         self.state = SessionState.UP
         self.peer_state = SessionState.UP
         self.peer_discriminator = peer_discriminator
@@ -352,7 +321,8 @@ class Session:
         self._expires_at = now + max(assumed_detection_us, SLOW_START_US) / _US_PER_S
         return self._send_and_reschedule(now)
 
-    def _disable(self, now: float) -> list[Effect]:
+    def disable(self, now: float) -> list[Effect]:
+        """Take the session administratively down; Ended follows."""
         if self.state is SessionState.ADMIN_DOWN:
             return []
         effects = self._transition(SessionState.ADMIN_DOWN, Diagnostic.ADMINISTRATIVELY_DOWN, now)

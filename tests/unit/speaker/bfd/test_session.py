@@ -11,15 +11,11 @@ from speaker.bfd.packet import ControlPacket, Diagnostic, DiscardReason, Session
 from speaker.bfd.session import (
     STALL_GRACE_S,
     Changed,
-    Disable,
     Effect,
     Ended,
     Ignored,
-    PacketReceived,
-    Resume,
     SendPacket,
     Session,
-    SetTimers,
     Timers,
 )
 from tests.unit.speaker.bfd.packets import MINE, THEIRS, theirs
@@ -43,15 +39,15 @@ def brought_to(state: SessionState, timers: Timers = Timers(), *, agreed: bool =
     session = fresh(timers)
     match state:
         case SessionState.ADMIN_DOWN:
-            session.handle(PacketReceived(theirs(UP)), 0.0)
-            session.handle(Disable(), 0.0)
+            session.receive(theirs(UP), 0.0)
+            session.disable(0.0)
         case SessionState.INIT:
-            session.handle(PacketReceived(theirs(DOWN)), 0.0)
+            session.receive(theirs(DOWN), 0.0)
         case SessionState.UP:
-            session.handle(PacketReceived(theirs(DOWN)), 0.0)
-            session.handle(PacketReceived(theirs(INIT)), 0.0)
+            session.receive(theirs(DOWN), 0.0)
+            session.receive(theirs(INIT), 0.0)
             if agreed:
-                session.handle(PacketReceived(theirs(UP, final=True)), 0.0)
+                session.receive(theirs(UP, final=True), 0.0)
         case _:
             pass
     assert session.state is state
@@ -108,7 +104,7 @@ def test_state_transitions_follow_the_rfc(
     own: SessionState, received: SessionState, after: SessionState, diagnostic: Diagnostic
 ) -> None:
     session = brought_to(own)
-    effects = session.handle(PacketReceived(theirs(received)), 0.1)
+    effects = session.receive(theirs(received), 0.1)
     assert (session.state, session.diagnostic) == (after, diagnostic)
     assert changes(effects) == ([(own, after, diagnostic)] if own is not after else [])
     if own is not after:  # Sent immediately, not at the next interval.
@@ -133,9 +129,9 @@ def test_silence_for_the_detection_time_ends_init_and_up_only(
 @pytest.mark.rfc(5880, "6.8.4")
 def test_the_detection_time_is_the_peers_multiplier_times_the_greater_interval() -> None:
     session = brought_to(UP, Timers(required_min_rx_us=200_000))
-    session.handle(PacketReceived(theirs(UP, detect_multiplier=5, desired_min_tx_us=400_000)), 1.0)
+    session.receive(theirs(UP, detect_multiplier=5, desired_min_tx_us=400_000), 1.0)
     assert session.detection_time_us == 2_000_000
-    session.handle(PacketReceived(theirs(UP, detect_multiplier=2, desired_min_tx_us=50_000)), 1.0)
+    session.receive(theirs(UP, detect_multiplier=2, desired_min_tx_us=50_000), 1.0)
     assert session.detection_time_us == 400_000
     happened = play(session, 10.0)
     assert [at for at, effect in happened if isinstance(effect, Changed)] == [pytest.approx(1.4)]
@@ -147,7 +143,7 @@ def test_timeout_clears_the_peer_discriminator() -> None:
     down = [packet for _, effect in play(session, 0.95) for packet in sent([effect]) if packet.state is DOWN]
     assert [packet.your_discriminator for packet in down] == [0]
     session = brought_to(DOWN)
-    session.handle(PacketReceived(theirs(UP)), 0.0)
+    session.receive(theirs(UP), 0.0)
     assert session.peer_discriminator == THEIRS
     play(session, 5.0)
     assert session.peer_discriminator == 0
@@ -159,8 +155,8 @@ def test_packets_are_a_second_apart_until_the_session_is_up_and_then_as_agreed()
     slow = [at for at, effect in play(session, 5.5) if isinstance(effect, SendPacket)]
     assert slow == pytest.approx([1.0, 2.0, 3.0, 4.0, 5.0])
     assert session.desired_min_tx_us == 1_000_000
-    session.handle(PacketReceived(theirs(DOWN, required_min_rx_us=100_000)), 5.5)
-    session.handle(PacketReceived(theirs(INIT, required_min_rx_us=100_000)), 5.5)
+    session.receive(theirs(DOWN, required_min_rx_us=100_000), 5.5)
+    session.receive(theirs(INIT, required_min_rx_us=100_000), 5.5)
     assert session.desired_min_tx_us == 50_000
     fast = [at for at, effect in play(session, 6.05) if isinstance(effect, SendPacket)]
     assert fast == pytest.approx([5.6, 5.7, 5.8, 5.9, 6.0])  # The peer takes no more than one in 100 ms.
@@ -170,10 +166,10 @@ def test_packets_are_a_second_apart_until_the_session_is_up_and_then_as_agreed()
 def test_a_shorter_interval_counts_from_the_last_packet_and_not_after_the_next() -> None:
     """The slow start must not go on after the session is up: the peer would miss three packets."""
     session = fresh()
-    session.handle(PacketReceived(theirs(DOWN, required_min_rx_us=5_000_000)), 0.0)
-    session.handle(PacketReceived(theirs(INIT, required_min_rx_us=5_000_000)), 0.0)
+    session.receive(theirs(DOWN, required_min_rx_us=5_000_000), 0.0)
+    session.receive(theirs(INIT, required_min_rx_us=5_000_000), 0.0)
     assert session.wake_at() == pytest.approx(0.9)  # The detection time; the next packet is 5 s away.
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=100_000)), 0.1)
+    session.receive(theirs(UP, required_min_rx_us=100_000), 0.1)
     assert session.wake_at() == pytest.approx(0.3)
 
 
@@ -181,7 +177,7 @@ def test_a_shorter_interval_counts_from_the_last_packet_and_not_after_the_next()
 def test_longer_peer_interval_applies_at_once() -> None:
     session = brought_to(UP)
     assert session.wake_at() == pytest.approx(0.3)
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=800_000)), 0.1)
+    session.receive(theirs(UP, required_min_rx_us=800_000), 0.1)
     assert session.wake_at() == pytest.approx(0.8)
 
 
@@ -198,7 +194,7 @@ def test_jitter_range() -> None:
 @pytest.mark.rfc(5880, "6.8.7")
 def test_a_peer_that_wants_no_packets_gets_none() -> None:
     session = brought_to(UP)
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=0)), 0.0)
+    session.receive(theirs(UP, required_min_rx_us=0), 0.0)
     assert session.transmit_interval_us == 0
     assert not [effect for at, effect in play(session, 0.85) if isinstance(effect, SendPacket)]
 
@@ -207,7 +203,7 @@ def test_a_peer_that_wants_no_packets_gets_none() -> None:
 def test_passive_session_sends_only_while_the_peer_is_known() -> None:
     session = fresh(Timers(passive=True))
     assert session.wake_at() is None
-    effects = session.handle(PacketReceived(theirs(DOWN, your=0)), 7.0)
+    effects = session.receive(theirs(DOWN, your=0), 7.0)
     assert [packet.state for packet in sent(effects)] == [INIT]
     play(session, 7.9)
     assert session.state is DOWN
@@ -216,7 +212,7 @@ def test_passive_session_sends_only_while_the_peer_is_known() -> None:
 
 def test_passive_session_answers_up_with_down() -> None:
     session = fresh(Timers(passive=True))
-    assert session.handle(PacketReceived(theirs(UP)), 7.0) == []
+    assert session.receive(theirs(UP), 7.0) == []
     assert session.wake_at() == 7.0
     assert [packet.state for packet in sent(session.tick(7.0))] == [DOWN]
 
@@ -224,7 +220,7 @@ def test_passive_session_answers_up_with_down() -> None:
 @pytest.mark.rfc(5880, "6.5")
 def test_a_poll_is_answered_at_once_with_final_and_without_poll() -> None:
     session = brought_to(UP, agreed=False)
-    (answer,) = sent(session.handle(PacketReceived(theirs(UP, poll=True)), 0.1))
+    (answer,) = sent(session.receive(theirs(UP, poll=True), 0.1))
     assert (answer.final, answer.poll) == (True, False)
     assert session.wake_at() == pytest.approx(0.3)  # It does not replace the periodic packet.
 
@@ -232,7 +228,7 @@ def test_a_poll_is_answered_at_once_with_final_and_without_poll() -> None:
 @pytest.mark.rfc(5880, "6.5")
 def test_timers_that_change_while_the_session_is_down_need_no_poll() -> None:
     session = fresh()
-    assert session.handle(SetTimers(Timers(desired_min_tx_us=2_000_000)), 0.5) == []
+    assert session.set_timers(Timers(desired_min_tx_us=2_000_000), 0.5) == []
     assert session.wake_at() == 2.0
     assert [packet.poll for packet in sent(session.tick(2.0))] == [False]
 
@@ -241,19 +237,19 @@ def test_timers_that_change_while_the_session_is_down_need_no_poll() -> None:
 def test_a_session_that_comes_up_polls_until_the_peer_answers() -> None:
     session = brought_to(UP, agreed=False)
     assert [packet.poll for _, effect in play(session, 0.7) for packet in sent([effect])] == [True, True]
-    session.handle(PacketReceived(theirs(UP, final=True)), 0.7)
+    session.receive(theirs(UP, final=True), 0.7)
     assert [packet.poll for _, effect in play(session, 1.3) for packet in sent([effect])] == [False, False]
 
 
 @pytest.mark.rfc(5880, "6.8.3")
 def test_slower_tx_and_faster_rx_wait_for_final() -> None:
     session = brought_to(UP)
-    (told,) = sent(session.handle(SetTimers(Timers(desired_min_tx_us=600_000, required_min_rx_us=100_000)), 0.1))
+    (told,) = sent(session.set_timers(Timers(desired_min_tx_us=600_000, required_min_rx_us=100_000), 0.1))
     assert (told.poll, told.desired_min_tx_us, told.required_min_rx_us) == (True, 600_000, 100_000)
     assert session.transmit_interval_us == 300_000
-    session.handle(PacketReceived(theirs(UP, desired_min_tx_us=50_000)), 0.1)
+    session.receive(theirs(UP, desired_min_tx_us=50_000), 0.1)
     assert session.detection_time_us == 900_000
-    session.handle(PacketReceived(theirs(UP, desired_min_tx_us=50_000, final=True)), 0.2)
+    session.receive(theirs(UP, desired_min_tx_us=50_000, final=True), 0.2)
     assert session.transmit_interval_us == 600_000
     assert session.detection_time_us == 300_000
 
@@ -261,21 +257,21 @@ def test_slower_tx_and_faster_rx_wait_for_final() -> None:
 @pytest.mark.rfc(5880, "6.8.3")
 def test_faster_tx_and_slower_rx_apply_at_once() -> None:
     session = brought_to(UP)
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=50_000)), 0.0)
-    session.handle(SetTimers(Timers(desired_min_tx_us=100_000, required_min_rx_us=600_000)), 0.1)
+    session.receive(theirs(UP, required_min_rx_us=50_000), 0.0)
+    session.set_timers(Timers(desired_min_tx_us=100_000, required_min_rx_us=600_000), 0.1)
     assert session.transmit_interval_us == 100_000
     assert session.detection_time_us == 1_800_000
 
 
 def test_the_same_timers_again_are_no_change() -> None:
     session = brought_to(UP)
-    assert session.handle(SetTimers(Timers()), 0.1) == []
+    assert session.set_timers(Timers(), 0.1) == []
 
 
 @pytest.mark.rfc(5880, "6.6")
 def test_demand_mode_is_refused() -> None:
     session = brought_to(UP)
-    session.handle(PacketReceived(replace(theirs(UP), demand=True)), 0.0)
+    session.receive(replace(theirs(UP), demand=True), 0.0)
     assert session.peer_demands
     packets = [packet for _, effect in play(session, 0.85) for packet in sent([effect])]
     assert len(packets) == 2
@@ -285,20 +281,20 @@ def test_demand_mode_is_refused() -> None:
 @pytest.mark.rfc(5880, "6.8.16")
 def test_admin_down_repeats_until_acknowledged() -> None:
     session = brought_to(UP)
-    (told,) = sent(session.handle(Disable(), 1.0))
+    (told,) = sent(session.disable(1.0))
     assert (told.state, told.diagnostic) == (ADMIN_DOWN, ADMIN)
-    effects = session.handle(PacketReceived(theirs(UP)), 1.1)  # On its way before the first arrived, or that one was lost.
+    effects = session.receive(theirs(UP), 1.1)  # On its way before the first arrived, or that one was lost.
     assert effects[0] == Ignored(DiscardReason.ADMIN_DOWN)
     assert [packet.state for packet in sent(effects)] == [ADMIN_DOWN]
-    assert session.handle(PacketReceived(theirs(DOWN)), 1.2)[-1] == Ended()
+    assert session.receive(theirs(DOWN), 1.2)[-1] == Ended()
     assert session.wake_at() is None
-    assert session.handle(PacketReceived(theirs(DOWN)), 1.3) == [Ignored(DiscardReason.ADMIN_DOWN)]
-    assert session.handle(Disable(), 1.4) == []
+    assert session.receive(theirs(DOWN), 1.3) == [Ignored(DiscardReason.ADMIN_DOWN)]
+    assert session.disable(1.4) == []
 
 
 def test_admin_down_is_sent_at_most_three_times() -> None:
     session = brought_to(UP)
-    session.handle(Disable(), 0.0)
+    session.disable(0.0)
     happened = play(session, 60.0)
     assert [at for at, effect in happened if isinstance(effect, SendPacket)] == pytest.approx([1.0, 2.0])
     assert happened[-1][1] == Ended()
@@ -306,13 +302,13 @@ def test_admin_down_is_sent_at_most_three_times() -> None:
 
 def test_session_ends_if_the_peer_wants_no_packets() -> None:
     session = brought_to(UP)
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=0)), 0.1)
-    assert session.handle(Disable(), 0.2)[-1] == Ended()
+    session.receive(theirs(UP, required_min_rx_us=0), 0.1)
+    assert session.disable(0.2)[-1] == Ended()
 
 
 def test_session_without_a_peer_sends_no_admin_down() -> None:
     for timers in (Timers(), Timers(passive=True)):
-        effects = fresh(timers).handle(Disable(), 0.0)
+        effects = fresh(timers).disable(0.0)
         assert sent(effects) == []
         assert effects[-1] == Ended()
 
@@ -325,7 +321,7 @@ def test_handshake_succeeds_from_either_side() -> None:
             sender, effect = mail.pop(0) if mail else (one, None)
             if isinstance(effect, SendPacket):
                 reader = two if sender is one else one
-                mail += [(reader, answer) for answer in reader.handle(PacketReceived(effect.packet), 0.0)]
+                mail += [(reader, answer) for answer in reader.receive(effect.packet, 0.0)]
         assert one.state is two.state is UP
         assert not mail
         assert one.transmit_interval_us == two.transmit_interval_us == 300_000
@@ -339,58 +335,58 @@ def test_down_during_a_local_stall_is_no_path_failure() -> None:
     """A process that was stopped for a while reads first what arrived meanwhile, and only then sends."""
     session = brought_to(UP)
     play(session, 0.3)
-    assert caused_by_stall(session.handle(PacketReceived(theirs(DOWN)), 5.0)) == [True]
+    assert caused_by_stall(session.receive(theirs(DOWN), 5.0)) == [True]
 
 
 def test_down_shortly_after_a_local_stall_is_no_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.3)
-    session.handle(PacketReceived(theirs(UP)), 5.0)
+    session.receive(theirs(UP), 5.0)
     assert [packet.state for packet in sent(session.tick(5.0))] == [UP]
-    assert caused_by_stall(session.handle(PacketReceived(theirs(DOWN)), 5.0 + STALL_GRACE_S / 2)) == [True]
+    assert caused_by_stall(session.receive(theirs(DOWN), 5.0 + STALL_GRACE_S / 2)) == [True]
 
 
 def test_interval_shortened_by_the_peer_is_no_stall() -> None:
     session = brought_to(UP, Timers(desired_min_tx_us=50_000))
-    session.handle(PacketReceived(theirs(UP, poll=True, required_min_rx_us=50_000)), 0.25)
+    session.receive(theirs(UP, poll=True, required_min_rx_us=50_000), 0.25)
     assert caused_by_stall([effect for _, effect in play(session, 1.2)]) == [False]
 
 
 def test_interval_shortened_by_the_operator_is_no_stall() -> None:
     session = brought_to(UP)
-    session.handle(PacketReceived(theirs(UP, required_min_rx_us=50_000)), 0.0)
-    session.handle(SetTimers(Timers(desired_min_tx_us=50_000)), 0.25)
+    session.receive(theirs(UP, required_min_rx_us=50_000), 0.0)
+    session.set_timers(Timers(desired_min_tx_us=50_000), 0.25)
     assert caused_by_stall([effect for _, effect in play(session, 1.2)]) == [False]
 
 
 def test_stall_is_recognized_when_the_peer_goes_down_with_a_longer_interval() -> None:
     session = brought_to(UP)
     down = theirs(DOWN, required_min_rx_us=1_000_000)
-    assert caused_by_stall(session.handle(PacketReceived(down), 2.0)) == [True]
+    assert caused_by_stall(session.receive(down, 2.0)) == [True]
 
 
 def test_down_without_a_local_stall_is_a_path_failure() -> None:
     session = brought_to(UP)
     play(session, 0.8)
-    assert caused_by_stall(session.handle(PacketReceived(theirs(DOWN)), 0.85)) == [False]
+    assert caused_by_stall(session.receive(theirs(DOWN), 0.85)) == [False]
     session = brought_to(UP)
     assert caused_by_stall([effect for _, effect in play(session, 0.95)]) == [False]
     session = brought_to(UP)
     play(session, 0.3)
-    session.handle(PacketReceived(theirs(UP)), 5.0)
+    session.receive(theirs(UP), 5.0)
     at = 5.0
     while at < 5.0 + STALL_GRACE_S:
         session.tick(at)
         at += 0.25
-        session.handle(PacketReceived(theirs(UP)), at)
-    assert caused_by_stall(session.handle(PacketReceived(theirs(DOWN)), at + 0.1)) == [False]
+        session.receive(theirs(UP), at)
+    assert caused_by_stall(session.receive(theirs(DOWN), at + 0.1)) == [False]
 
 
 def test_resumed_session_keeps_its_discriminators() -> None:
     session = Session(Timers(), MINE, lambda _: 0.0)
-    (packet,) = sent(session.handle(Resume(THEIRS), 7.0))
+    (packet,) = sent(session.resume(THEIRS, 7.0))
     assert (packet.state, packet.my_discriminator, packet.your_discriminator) == (UP, MINE, THEIRS)
-    assert session.handle(PacketReceived(theirs(UP)), 7.1) == []
+    assert session.receive(theirs(UP), 7.1) == []
     assert session.state is UP
     assert session.detection_time_us == 900_000
 
@@ -398,10 +394,8 @@ def test_resumed_session_keeps_its_discriminators() -> None:
 def test_down_after_resume_is_no_path_failure() -> None:
     for answer in (theirs(DOWN), None):
         session = Session(Timers(), MINE, lambda _: 0.0)
-        session.handle(Resume(THEIRS), 7.0)
-        effects = (
-            [effect for _, effect in play(session, 9.0)] if answer is None else session.handle(PacketReceived(answer), 7.1)
-        )
+        session.resume(THEIRS, 7.0)
+        effects = [effect for _, effect in play(session, 9.0)] if answer is None else session.receive(answer, 7.1)
         assert caused_by_stall(effects) == [True]
         assert session.state is DOWN
 
@@ -409,7 +403,7 @@ def test_down_after_resume_is_no_path_failure() -> None:
 @pytest.mark.parametrize(("timers", "waits_s"), [(Timers(), 1.0), (Timers(detect_multiplier=10), 3.0)])
 def test_resumed_session_waits_as_long_as_its_own_timers_allow_and_at_least_a_second(timers, waits_s):
     session = Session(timers, MINE, lambda _: 0.0)
-    session.handle(Resume(THEIRS), 7.0)
+    session.resume(THEIRS, 7.0)
     session.tick(7.0 + waits_s - 0.01)
     assert session.state is UP
     session.tick(7.0 + waits_s)
@@ -418,10 +412,10 @@ def test_resumed_session_waits_as_long_as_its_own_timers_allow_and_at_least_a_se
 
 def test_resumed_session_stays_up_with_a_peer_that_sends_slowly() -> None:
     session = Session(Timers(required_min_rx_us=2_000_000), MINE, lambda _: 0.0)
-    (packet,) = sent(session.handle(Resume(THEIRS), 7.0))
+    (packet,) = sent(session.resume(THEIRS, 7.0))
     assert packet.poll
     answer = replace(theirs(UP, final=True), desired_min_tx_us=5_000_000)
-    session.handle(PacketReceived(answer), 7.01)
+    session.receive(answer, 7.01)
     later = [effect for _, effect in play(session, 12.0)]
     assert changes(later) == []
     assert {packet.poll for packet in sent(later)} == {False}
