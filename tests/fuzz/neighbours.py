@@ -28,11 +28,8 @@ from speaker.layer2.host.link_reader import FAILURES, apply_message
 from speaker.layer2.responder.state_machine import (
     Claimed,
     InterfaceState,
-    MessageReceived,
-    Own,
     Responder,
     SendFrame,
-    SetInterfaces,
 )
 from tests.fuzz.runs import drive
 from tests.support.speaker.recorded_netlink import messages
@@ -147,8 +144,8 @@ class Target:
     def __post_init__(self) -> None:
         self._chance = random.Random(self.seed)  # noqa: S311  (repeatable on purpose)
         self._responder = Responder()
-        self._responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}), 0.0)
-        self._responder.handle(Own({VIP: frozenset({ETH0}), VIP6: frozenset({ETH0})}), 0.0)
+        self._responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}, 0.0)
+        self._responder.own({VIP: frozenset({ETH0}), VIP6: frozenset({ETH0})}, 0.0)
         self._marshal = MarshalRtnl()
         self._kernel = [*netlink_messages(), *messages()]
         self._links: Mapping[int, Link] = {}
@@ -184,7 +181,7 @@ class Target:
                 self.outcome.refused += 1
                 continue
             self.outcome.read += 1
-            for effect in self._responder.handle(MessageReceived(ETH0, message), 1.0):
+            for effect in self._responder.receive(ETH0, message):
                 assert self.answers(data), f"a malformed message led to {effect}"
                 assert effect.address in {VIP, VIP6}
                 if isinstance(effect, SendFrame):

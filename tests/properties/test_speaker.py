@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
+from typing import Any
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -22,17 +23,11 @@ from speaker.layer2.responder.state_machine import (
     ANNOUNCE_ROUNDS,
     Claimed,
     Effect,
-    Event,
     FrameKind,
     InterfaceState,
     Message,
-    MessageReceived,
-    Own,
-    Reannounce,
     Responder,
     SendFrame,
-    SetInterfaces,
-    StopAnnouncing,
 )
 from tests.support.builders_speaker import (
     ETH0,
@@ -205,32 +200,29 @@ def heard_about(address: IPAddress) -> st.SearchStrategy[Message]:
     )
 
 
+Event = tuple[Callable[..., Sequence[Effect]], Any]
+"""A method of the Responder, and what it is given."""
+
+interface_states = st.builds(
+    InterfaceState,
+    st.sampled_from([MAC, bytes.fromhex("020000000002")]),
+    st.booleans(),
+    st.sampled_from([None, LINK_LOCAL, IPv6Address("fe80::2").packed]),
+)
 events: st.SearchStrategy[Event] = st.one_of(
-    st.dictionaries(addresses_of_both, interface_sets, max_size=4).map(Own),
-    st.dictionaries(
-        st.sampled_from([ETH0, ETH1]),
-        st.builds(
-            InterfaceState,
-            st.sampled_from([MAC, bytes.fromhex("020000000002")]),
-            st.booleans(),
-            st.sampled_from([None, LINK_LOCAL, IPv6Address("fe80::2").packed]),
-        ),
-    ).map(SetInterfaces),
-    st.frozensets(addresses_of_both, max_size=3).map(StopAnnouncing),
-    st.frozensets(addresses_of_both, max_size=3).map(Reannounce),
-    st.builds(MessageReceived, st.sampled_from([ETH0, ETH1]), addresses_of_both.flatmap(heard_about)),
+    st.tuples(st.just(Responder.own), st.dictionaries(addresses_of_both, interface_sets, max_size=4)),
+    st.tuples(st.just(Responder.set_interfaces), st.dictionaries(st.sampled_from([ETH0, ETH1]), interface_states)),
+    st.tuples(st.just(Responder.stop_announcing), st.frozensets(addresses_of_both, max_size=3)),
+    st.tuples(st.just(Responder.announce), st.frozensets(addresses_of_both, max_size=3)),
+    st.tuples(st.just(Responder.receive), st.tuples(st.sampled_from([ETH0, ETH1]), addresses_of_both.flatmap(heard_about))),
 )
 
 
+A_SOLICITATION = ndp.Solicitation(bytes.fromhex("3333ff000001"), OTHER_MAC, IPv6Address("fe80::aa").packed, SIX.packed)
 AN_ANSWER: list[tuple[Event, float]] = [
-    (Own({SIX: frozenset({ETH0})}), 0.0),
-    (SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 0.0),
-    (
-        MessageReceived(
-            ETH0, ndp.Solicitation(bytes.fromhex("3333ff000001"), OTHER_MAC, IPv6Address("fe80::aa").packed, SIX.packed)
-        ),
-        0.0,
-    ),
+    ((Responder.own, {SIX: frozenset({ETH0})}), 0.0),
+    ((Responder.set_interfaces, {ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 0.0),
+    ((Responder.receive, (ETH0, A_SOLICITATION)), 0.0),
 ]
 """A unicast reply to the requester, which random generation seldom produces."""
 
@@ -259,23 +251,24 @@ def test_frames_are_sent_only_for_ips_owned_on_the_interface(script: list[tuple[
                     ASKERS if one.kind is FrameKind.SOLICITED_ADVERTISEMENT else {ndp.ALL_NODES_MAC}
                 )
 
-    for event, wait in script:
+    for (method, given_to_it), wait in script:
         while (at := responder.wake_at()) is not None and at <= now + wait:
             check(responder.tick(at))
         now += wait
-        if isinstance(event, Own):
-            belongs |= event.changes
-        elif isinstance(event, SetInterfaces):
-            faces = event.interfaces
-        check(responder.handle(event, now))
+        if method is Responder.own:
+            belongs |= given_to_it
+        elif method is Responder.set_interfaces:
+            faces = given_to_it
+        arguments = given_to_it if method is Responder.receive else (given_to_it, now)
+        check(method(responder, *arguments))
         responder.check_invariants()
 
 
 @given(owned.filter(bool))
 def test_every_address_that_is_taken_is_announced_in_every_round(taken: set[IPAddress]) -> None:
     responder = Responder()
-    responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 0.0)
-    effects = responder.handle(Own(dict.fromkeys(taken, frozenset({ETH0}))), 0.0)
+    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}, 0.0)
+    effects = responder.own(dict.fromkeys(taken, frozenset({ETH0})), 0.0)
     while (at := responder.wake_at()) is not None:
         effects += responder.tick(at)
     frames = [one for one in effects if isinstance(one, SendFrame)]

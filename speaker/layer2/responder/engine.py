@@ -29,13 +29,8 @@ from speaker.layer2.responder.state_machine import (
     FrameKind,
     InterfaceState,
     Message,
-    MessageReceived,
-    Own,
-    Reannounce,
     Responder,
     SendFrame,
-    SetInterfaces,
-    StopAnnouncing,
 )
 
 PRECISE_FILTER_MAX = 64
@@ -161,7 +156,7 @@ class ResponderEngine:
             name for name, link in self._links.items() if link.carrier and not (name in before and before[name].carrier)
         }:
             self._before_announcing([address for address, on in self.owned().items() if on & back])
-        self._perform(self._responder.handle(SetInterfaces(states), self._loop.time()), self._open)
+        self._perform(self._responder.set_interfaces(states, self._loop.time()), self._open)
         self._announce_on(moved)
         left_out = sum(why == TOO_MANY for _, why in self._unusable.values())
         if left_out and not self._over_limit:
@@ -227,7 +222,7 @@ class ResponderEngine:
             touched |= names ^ had
             if names & had and (had - names) & self._open.keys():
                 narrowed.append(address)  # Clients may hold the MAC address of the interface that was dropped.
-        self._perform(self._responder.handle(Own(changes), self._loop.time()), touched)
+        self._perform(self._responder.own(changes, self._loop.time()), touched)
         if narrowed:
             self.announce(narrowed)
 
@@ -236,13 +231,13 @@ class ResponderEngine:
         stopped = frozenset(addresses)
         self._held = {key: held for key, held in self._held.items() if held[0].address not in stopped}
         self._deferred = {key: effect for key, effect in self._deferred.items() if effect.address not in stopped}
-        self._perform(self._responder.handle(StopAnnouncing(stopped), self._loop.time()), ())
+        self._perform(self._responder.stop_announcing(stopped, self._loop.time()), ())
 
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
         """Announce these addresses again if they are owned, in all rounds or just once."""
         again = frozenset(addresses)
         self._before_announcing(again)
-        self._perform(self._responder.handle(Reannounce(again, once), self._loop.time()), ())
+        self._perform(self._responder.announce(again, self._loop.time(), once=once), ())
 
     def send_held(self) -> None:
         """Send the ARP and NDP frames that waited for the forwarding rules to load, unless their IP was withdrawn meanwhile."""
@@ -269,7 +264,7 @@ class ResponderEngine:
         self._retry.cancel()
         for name in sorted(self._open):
             self._close(name)
-        self._responder.handle(SetInterfaces({}), self._loop.time())  # Later calls must send nothing.
+        self._responder.set_interfaces({}, self._loop.time())  # Later calls must send nothing.
 
     def _close(self, name: InterfaceName) -> None:
         keys = {(name, protocol) for protocol in _READERS}
@@ -331,7 +326,7 @@ class ResponderEngine:
             self._log.debug("interface_read_failed", interface=name, protocol=protocol.value, error=str(error))
 
     def _receive(self, name: InterfaceName, message: Message, now: float) -> None:
-        effects = self._responder.handle(MessageReceived(name, message), now)
+        effects = self._responder.receive(name, message)
         # An interface that does not serve the IP filters the request out, which must not look like leaving the segment.
         all_listen = all(self._segments.shared_with(name) <= self.owned()[effect.address] for effect in effects)
         if all_listen and self._segments.observe(name, message, now):

@@ -3,12 +3,12 @@
 An announcement is a gratuitous ARP or an unsolicited Neighbor Advertisement. A new IP is announced
 in a burst of several rounds, in case a frame is lost. An IP is in one of three states:
 
-    state        after the event          replies   announcements
-    owned        Own, with interfaces     yes       a burst, and then optional repeats
-    reply-only   StopAnnouncing           yes       none, because another node is taking it over
-    withdrawn    Own, without interfaces  no        none
+    state        after                      replies   announcements
+    owned        own(), with interfaces     yes       a burst, and then optional repeats
+    reply-only   stop_announcing()          yes       none, because another node is taking it over
+    withdrawn    own(), without interfaces  no        none
 
-This module does no I/O. engine.py passes in events and the time, and carries out the effects that
+This module does no I/O. engine.py passes in each change and the time, and carries out the effects that
 it gets back: frames to send, and other hosts' claims of our IPs, for speaker/layer2/defense.py.
 """
 
@@ -42,25 +42,6 @@ _MULTICAST_BIT = 0x01
 Message = arp.ArpRequest | arp.ArpReply | ndp.Solicitation | ndp.Advertisement
 
 
-class Own(msgspec.Struct, frozen=True):
-    """Event: set the interfaces of these IPs; an IP with none is withdrawn. Other IPs are unchanged."""
-
-    changes: Mapping[IPAddress, frozenset[InterfaceName]]
-
-
-class StopAnnouncing(msgspec.Struct, frozen=True):
-    """Event: stop announcing these IPs but keep replying for them, because they are being handed over."""
-
-    addresses: frozenset[IPAddress]
-
-
-class Reannounce(msgspec.Struct, frozen=True):
-    """Event: restart the announcements of these IPs if they are owned, with all rounds or just one."""
-
-    addresses: frozenset[IPAddress]
-    once: bool = False
-
-
 class InterfaceState(msgspec.Struct, frozen=True):
     """An interface as its neighbors see it: its MAC address (6 bytes) and carrier.
 
@@ -70,22 +51,6 @@ class InterfaceState(msgspec.Struct, frozen=True):
     mac: bytes
     carrier: bool = True
     link_local: bytes | None = None
-
-
-class SetInterfaces(msgspec.Struct, frozen=True):
-    """Event: replace the set of interfaces that may announce."""
-
-    interfaces: Mapping[InterfaceName, InterfaceState]
-
-
-class MessageReceived(msgspec.Struct, frozen=True):
-    """Event: a message arrived on an interface."""
-
-    interface: InterfaceName
-    message: Message
-
-
-Event = Own | StopAnnouncing | Reannounce | SetInterfaces | MessageReceived
 
 
 class FrameKind(StrEnum):
@@ -178,9 +143,9 @@ class _ResponderInterface(msgspec.Struct):
 
 
 class Responder:
-    """The state machine of ARP and NDP replies and announcements. Call handle() for each event, and tick() at wake_at().
+    """The state machine of ARP and NDP replies and announcements. Call tick() at wake_at().
 
-    Times are seconds on a monotonic clock.
+    Each change of IPs or interfaces returns the announcements that are due at once. Times are seconds on a monotonic clock.
     After its burst, each IP is announced again every `repeat_s`; 0 disables that.
     """
 
@@ -193,27 +158,6 @@ class Responder:
         self._own_macs: frozenset[bytes] = frozenset()
         self._reply_only: set[IPAddress] = set()  # The IPs that are being handed over.
         self._sequence = count()
-
-    def handle(self, event: Event, now: float) -> list[Effect]:
-        """Process a received message, or a change of IPs or interfaces.
-
-        Return the frames to send and other hosts' claims, in order.
-        """
-        match event:
-            case MessageReceived():
-                return self._receive(event)
-            case Own():
-                self._own(event.changes, now)
-            case StopAnnouncing():
-                self._stop_announcing(event.addresses)
-            case Reannounce():
-                self._announce(event, now)
-            case SetInterfaces():
-                self._set_interfaces(event.interfaces, now)
-            case _:
-                assert_never(event)
-        # The event may have scheduled announcements. Send the first ones at once.
-        return [*self.tick(now)]
 
     def owned(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
         """The interfaces of each owned address, whether those exist now or not."""
@@ -253,12 +197,12 @@ class Responder:
     def _owned_on(self, name: InterfaceName) -> list[IPAddress]:
         return [address for address, interfaces in self._owned.items() if name in interfaces]
 
-    def _receive(self, received: MessageReceived) -> list[Effect]:
-        name = received.interface
+    def receive(self, name: InterfaceName, message: Message) -> list[Effect]:
+        """Process a message that arrived on an interface; return other hosts' claims and the reply, in order."""
         port = self._ports.get(name)
         if port is None:
             return []
-        match received.message:
+        match message:
             case arp.ArpRequest() as request:
                 if request.sender_mac in self._own_macs and request.sender_ip == request.target:
                     return []  # Our own announcement, from another interface in this segment.
@@ -274,7 +218,7 @@ class Responder:
                     return []
                 return self._detect_claim(name, port, advertisement.target, advertisement.mac, advertisement.destination_mac)
             case _:
-                assert_never(received.message)
+                assert_never(message)
 
     def _detect_claim(
         self, name: InterfaceName, port: _ResponderInterface, ip: bytes, mac: bytes, destination_mac: bytes
@@ -286,7 +230,8 @@ class Responder:
         to_all = bool(destination_mac[0] & _MULTICAST_BIT)
         return [Claimed(name, address, mac, to_all)]
 
-    def _own(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], now: float) -> None:
+    def own(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], now: float) -> list[SendFrame]:
+        """Set the interfaces of these IPs; an IP with none is withdrawn. Other IPs are unchanged."""
         for address, interfaces in changes.items():
             self._reply_only.discard(address)
             before = self._owned.get(address, frozenset())
@@ -298,25 +243,31 @@ class Responder:
                 self._withdraw(name, address)
             for name in sorted(interfaces - before):
                 self._take(name, address, now)
+        return self.tick(now)
 
-    def _announce(self, event: Reannounce, now: float) -> None:
+    def announce(self, addresses: frozenset[IPAddress], now: float, *, once: bool = False) -> list[SendFrame]:
+        """Restart the announcements of these IPs if they are owned, with all rounds or just one."""
         # A single announcement is a burst that starts at its last round.
-        first_round = ANNOUNCE_ROUNDS - 1 if event.once else 0
+        first_round = ANNOUNCE_ROUNDS - 1 if once else 0
         for name, port in self._ports.items():
             for address in port.answered_ips.values():
-                if address not in event.addresses:
+                if address not in addresses:
                     continue
-                if event.once and port.is_in_burst(address):
+                if once and port.is_in_burst(address):
                     continue  # It is announced soon anyway, and its burst must not be cut short.
                 self._start_burst(name, port, address, now, first_round)
+        return self.tick(now)
 
-    def _stop_announcing(self, addresses: frozenset[IPAddress]) -> None:
+    def stop_announcing(self, addresses: frozenset[IPAddress], now: float) -> list[SendFrame]:
+        """Stop announcing these IPs but keep replying for them, because they are being handed over."""
         self._reply_only |= addresses & self._owned.keys()
         for port in self._ports.values():
             for address in addresses:
                 port.next_announcement.pop(address, None)
+        return self.tick(now)
 
-    def _set_interfaces(self, interfaces: Mapping[InterfaceName, InterfaceState], now: float) -> None:
+    def set_interfaces(self, interfaces: Mapping[InterfaceName, InterfaceState], now: float) -> list[SendFrame]:
+        """Replace the set of interfaces that may announce."""
         self._own_macs = frozenset(state.mac for state in interfaces.values())
         for name in sorted(self._ports.keys() - interfaces.keys()):
             del self._ports[name]
@@ -329,6 +280,7 @@ class Responder:
                 self._ports[name] = _ResponderInterface(state)
                 for address in self._owned_on(name):
                     self._take(name, address, now)
+        return self.tick(now)
 
     def _update_port(self, name: InterfaceName, port: _ResponderInterface, state: InterfaceState, now: float) -> None:
         regained_carrier = state.carrier and not port.state.carrier

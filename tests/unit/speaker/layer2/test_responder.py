@@ -5,7 +5,6 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv6Address
 
 import pytest
-from msgspec.structs import replace
 
 from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.packets import arp, ndp
@@ -15,40 +14,35 @@ from speaker.layer2.responder.state_machine import (
     ANNOUNCE_GAP_S,
     STEP_ADDRESSES,
     Claimed,
-    Event,
     FrameKind,
     InterfaceState,
     Message,
-    MessageReceived,
-    Own,
-    Reannounce,
     Responder,
     SendFrame,
-    SetInterfaces,
-    StopAnnouncing,
 )
 from tests.support.builders_speaker import ETH0, ETH1, MAC, OTHER_MAC, VIP
 
 ASKER = IPv4Address("192.0.2.99").packed
 NOWHERE: frozenset[InterfaceName] = frozenset()
+Question = tuple[InterfaceName, Message]
 
 
 def a_responder(*interfaces: InterfaceName) -> Responder:
     responder = Responder()
-    assert frames_for(responder, SetInterfaces({name: InterfaceState(MAC) for name in interfaces or (ETH0,)}), 0.0) == []
+    assert responder.set_interfaces({name: InterfaceState(MAC) for name in interfaces or (ETH0,)}, 0.0) == []
     return responder
 
 
-def frames_for(responder: Responder, event: Event, now: float) -> list[SendFrame]:
-    """The frames that an event leads to; nothing else may."""
-    effects = responder.handle(event, now)
+def frames_for(responder: Responder, question: Question) -> list[SendFrame]:
+    """The frames that a message leads to; nothing else may."""
+    effects = responder.receive(*question)
     frames = [one for one in effects if isinstance(one, SendFrame)]
     assert frames == effects
     return frames
 
 
-def own(address: IPAddress = VIP, *interfaces: InterfaceName) -> Own:
-    return Own({address: frozenset(interfaces or (ETH0,))})
+def owning(address: IPAddress = VIP, *interfaces: InterfaceName) -> dict[IPAddress, frozenset[InterfaceName]]:
+    return {address: frozenset(interfaces or (ETH0,))}
 
 
 def asked(
@@ -57,8 +51,8 @@ def asked(
     destination: bytes = arp.BROADCAST,
     sender_mac: bytes = OTHER_MAC,
     sender_ip: bytes = ASKER,
-) -> MessageReceived:
-    return MessageReceived(interface, ArpRequest(destination, sender_mac, sender_ip, target.packed))
+) -> Question:
+    return interface, ArpRequest(destination, sender_mac, sender_ip, target.packed)
 
 
 def run_out(responder: Responder) -> list[tuple[float, SendFrame]]:
@@ -71,7 +65,7 @@ def run_out(responder: Responder) -> list[tuple[float, SendFrame]]:
 
 
 def test_new_ip_sends_both_gratuitous_arp_forms() -> None:
-    frames = frames_for(a_responder(), own(), 7.0)
+    frames = a_responder().own(owning(), 7.0)
     assert [(one.interface, one.address, one.kind) for one in frames] == [
         (ETH0, VIP, FrameKind.GRATUITOUS_REQUEST),
         (ETH0, VIP, FrameKind.GRATUITOUS_REPLY),
@@ -80,7 +74,7 @@ def test_new_ip_sends_both_gratuitous_arp_forms() -> None:
 
 def test_five_rounds_outlast_kernel_locktime() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
+    responder.own(owning(), 0.0)
     times = [round(at, 3) for at, frame in run_out(responder) if frame.kind is FrameKind.GRATUITOUS_REPLY]
     assert times == [1.1, 2.2, 3.3, 4.4]
     assert responder.wake_at() is None
@@ -88,16 +82,16 @@ def test_five_rounds_outlast_kernel_locktime() -> None:
 
 def test_the_forms_of_gratuitous_arp_take_turns_in_being_optional() -> None:
     responder = a_responder()
-    frames = frames_for(responder, own(), 0.0) + [frame for _, frame in run_out(responder)]
+    frames = responder.own(owning(), 0.0) + [frame for _, frame in run_out(responder)]
     request, reply = FrameKind.GRATUITOUS_REQUEST, FrameKind.GRATUITOUS_REPLY
     assert [frame.kind for frame in frames if not frame.is_optional] == [request, reply, request, reply, request]
 
 
 def test_periodic_announcements() -> None:
     responder = Responder(repeat_s=30)
-    frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}), 0.0)
+    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}, 0.0)
     six = IPv6Address("2001:db8::7")
-    frames_for(responder, Own({VIP: frozenset({ETH0}), six: frozenset({ETH0})}), 0.0)
+    responder.own({VIP: frozenset({ETH0}), six: frozenset({ETH0})}, 0.0)
     while (at := responder.wake_at() or 0.0) < 30:
         responder.tick(at)
     for expected in (34.4, 64.4, 94.4):
@@ -109,18 +103,16 @@ def test_periodic_announcements() -> None:
             (six, FrameKind.UNSOLICITED_ADVERTISEMENT),
         ]
         responder.check_invariants()
-    assert frames_for(responder, Reannounce(frozenset({VIP}), once=True), 95.0), (
-        "what is due in half a minute does not stand for now"
-    )
-    frames_for(responder, StopAnnouncing(frozenset({VIP})), 96.0)
-    frames_for(responder, Own({six: NOWHERE}), 96.0)
+    assert responder.announce(frozenset({VIP}), 95.0, once=True), "what is due in half a minute does not stand for now"
+    responder.stop_announcing(frozenset({VIP}), 96.0)
+    responder.own({six: NOWHERE}, 96.0)
     assert run_out(responder) == []
 
 
 def test_an_owned_address_is_answered() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
-    (reply,) = frames_for(responder, asked(), 0.1)
+    responder.own(owning(), 0.0)
+    (reply,) = frames_for(responder, asked())
     assert (reply.interface, reply.kind, reply.address) == (ETH0, FrameKind.REPLY, VIP)
     assert reply.frame[:6] == OTHER_MAC
     assert reply.frame[22:28] == MAC
@@ -136,10 +128,10 @@ def test_an_owned_address_is_answered() -> None:
     ids=["unicast", "probe", "foreign net"],
 )
 @pytest.mark.parity("Wire > a request to us or to all is answered")
-def test_valid_arp_requests_get_replies(question: MessageReceived) -> None:
+def test_valid_arp_requests_get_replies(question: Question) -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
-    assert len(frames_for(responder, question, 0.1)) == 1
+    responder.own(owning(), 0.0)
+    assert len(frames_for(responder, question)) == 1
 
 
 @pytest.mark.parametrize(
@@ -157,87 +149,87 @@ def test_valid_arp_requests_get_replies(question: MessageReceived) -> None:
     "Wire > a request to another machine's address is ignored",
     "Wire > the announcer may veto",
 )
-def test_other_arp_requests_are_ignored(question: MessageReceived) -> None:
+def test_other_arp_requests_are_ignored(question: Question) -> None:
     responder = a_responder(ETH0, ETH1)
-    frames_for(responder, own(VIP, ETH0), 0.0)
-    assert frames_for(responder, question, 0.1) == []
+    responder.own(owning(VIP, ETH0), 0.0)
+    assert frames_for(responder, question) == []
 
 
 def test_withdrawal_stops_frames_at_once() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
-    assert frames_for(responder, Own({VIP: NOWHERE}), 0.5) == []
-    assert frames_for(responder, asked(), 0.5) == []
+    responder.own(owning(), 0.0)
+    assert responder.own({VIP: NOWHERE}, 0.5) == []
+    assert frames_for(responder, asked()) == []
     assert run_out(responder) == []
     responder.check_invariants()
 
 
 def test_withdrawing_unowned_ip_is_a_noop() -> None:
-    assert frames_for(a_responder(), Own({VIP: NOWHERE}), 0.0) == []
+    assert a_responder().own({VIP: NOWHERE}, 0.0) == []
 
 
 def test_only_changes_are_announced() -> None:
     responder = a_responder(ETH0, ETH1)
-    frames_for(responder, own(VIP, ETH0), 0.0)
+    responder.own(owning(VIP, ETH0), 0.0)
     run_out(responder)
-    assert frames_for(responder, own(VIP, ETH0), 9.0) == []
-    frames = frames_for(responder, own(VIP, ETH0, ETH1), 10.0)
+    assert responder.own(owning(VIP, ETH0), 9.0) == []
+    frames = responder.own(owning(VIP, ETH0, ETH1), 10.0)
     assert {one.interface for one in frames} == {ETH1}
     other = IPv4Address("192.0.2.11")
-    assert {one.address for one in frames_for(responder, own(other), 20.0) if one.round == 0} == {other}
+    assert {one.address for one in responder.own(owning(other), 20.0) if one.round == 0} == {other}
 
 
 def test_retaken_ip_restarts_burst() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
-    frames_for(responder, Own({VIP: NOWHERE}), 0.5)
-    assert len(frames_for(responder, own(), 0.6)) == 2
+    responder.own(owning(), 0.0)
+    responder.own({VIP: NOWHERE}, 0.5)
+    assert len(responder.own(owning(), 0.6)) == 2
     assert [round(at, 3) for at, one in run_out(responder) if one.kind is FrameKind.GRATUITOUS_REPLY] == [1.7, 2.8, 3.9, 5.0]
 
 
 def test_new_interface_announces_its_ips() -> None:
     responder = Responder()
-    assert frames_for(responder, own(VIP, ETH0), 0.0) == []
+    assert responder.own(owning(VIP, ETH0), 0.0) == []
     assert responder.wake_at() is None
-    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC), ETH1: InterfaceState(OTHER_MAC)}), 5.0)
+    frames = responder.set_interfaces({ETH0: InterfaceState(MAC), ETH1: InterfaceState(OTHER_MAC)}, 5.0)
     assert {(one.interface, one.address) for one in frames} == {(ETH0, VIP)}
     responder.check_invariants()
 
 
 def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
+    responder.own(owning(), 0.0)
     new = bytes.fromhex("0200000000bb")
-    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(new)}), 10.0)
+    frames = responder.set_interfaces({ETH0: InterfaceState(new)}, 10.0)
     assert {one.frame[22:28] for one in frames} == {new}
-    (reply,) = frames_for(responder, asked(), 10.1)
+    (reply,) = frames_for(responder, asked())
     assert reply.frame[22:28] == new
 
 
 def test_regained_carrier_restarts_burst() -> None:
     responder = a_responder()
-    frames_for(responder, own(), 0.0)
+    responder.own(owning(), 0.0)
     run_out(responder)
-    assert frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, carrier=False)}), 10.0) == []
-    assert len(frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC)}), 11.0)) == 2
+    assert responder.set_interfaces({ETH0: InterfaceState(MAC, carrier=False)}, 10.0) == []
+    assert len(responder.set_interfaces({ETH0: InterfaceState(MAC)}, 11.0)) == 2
 
 
 def test_removed_interface_is_forgotten() -> None:
     responder = a_responder(ETH0, ETH1)
-    frames_for(responder, own(VIP, ETH0, ETH1), 0.0)
-    frames_for(responder, SetInterfaces({ETH1: InterfaceState(MAC)}), 0.1)
-    assert frames_for(responder, asked(), 0.2) == []
-    assert len(frames_for(responder, asked(interface=ETH1), 0.2)) == 1
+    responder.own(owning(VIP, ETH0, ETH1), 0.0)
+    responder.set_interfaces({ETH1: InterfaceState(MAC)}, 0.1)
+    assert frames_for(responder, asked()) == []
+    assert len(frames_for(responder, asked(interface=ETH1))) == 1
     assert list(responder.answering(ETH0)) == []
     assert list(responder.answering(ETH1)) == [VIP.packed]
-    frames_for(responder, Own({VIP: NOWHERE}), 0.3)
+    responder.own({VIP: NOWHERE}, 0.3)
     assert responder.owned() == {}
 
 
 def test_large_takeover_is_paced_in_order() -> None:
     responder = a_responder()
     many = [IPv4Address(int(VIP) + index) for index in range(3 * STEP_ADDRESSES)]
-    first = frames_for(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
+    first = responder.own(dict.fromkeys(many, frozenset({ETH0})), 0.0)
     assert len(first) == 2 * STEP_ADDRESSES
     sent = first + [frame for at, frame in run_out(responder) if at < ANNOUNCE_GAP_S]
     assert [frame.address for frame in sent if frame.kind is FrameKind.GRATUITOUS_REPLY] == many
@@ -246,8 +238,8 @@ def test_large_takeover_is_paced_in_order() -> None:
 def test_a_busy_interface_does_not_hold_up_another() -> None:
     responder = a_responder(ETH0, ETH1)
     many = [IPv4Address(int(VIP) + 1 + index) for index in range(2 * STEP_ADDRESSES)]
-    frames_for(responder, Own(dict.fromkeys(many, frozenset({ETH0}))), 0.0)
-    assert len(frames_for(responder, own(VIP, ETH1), 0.0)) == 2
+    responder.own(dict.fromkeys(many, frozenset({ETH0})), 0.0)
+    assert len(responder.own(owning(VIP, ETH1), 0.0)) == 2
 
 
 # IPv6
@@ -260,19 +252,19 @@ GROUP_MAC = bytes.fromhex("3333ff000010")
 
 def solicited(
     target: IPv6Address = VIP6, *, source: bytes = ASKER6, destination: bytes = GROUP_MAC, mac: bytes = OTHER_MAC
-) -> MessageReceived:
-    return MessageReceived(ETH0, Solicitation(destination, mac, source, target.packed))
+) -> Question:
+    return ETH0, Solicitation(destination, mac, source, target.packed)
 
 
 def a_dual_responder(*, link_local: bytes | None = LINK_LOCAL) -> Responder:
     responder = Responder()
-    assert responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=link_local)}), 0.0) == []
+    assert responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=link_local)}, 0.0) == []
     return responder
 
 
 def test_an_ipv6_address_is_announced_by_one_advertisement_in_each_round() -> None:
     responder = a_dual_responder()
-    first = frames_for(responder, own(VIP6), 0.0)
+    first = responder.own(owning(VIP6), 0.0)
     assert [(one.address, one.kind) for one in first] == [(VIP6, FrameKind.UNSOLICITED_ADVERTISEMENT)]
     assert [(round(at, 3), one.kind) for at, one in run_out(responder)] == [
         (at, FrameKind.UNSOLICITED_ADVERTISEMENT) for at in (1.1, 2.2, 3.3, 4.4)
@@ -282,8 +274,8 @@ def test_an_ipv6_address_is_announced_by_one_advertisement_in_each_round() -> No
 @pytest.mark.parametrize("destination", [GROUP_MAC, MAC], ids=["the group", "unicast"])
 def test_solicitation_gets_unicast_reply(destination: bytes) -> None:
     responder = a_dual_responder()
-    responder.handle(own(VIP6), 0.0)
-    (answer,) = frames_for(responder, solicited(destination=destination), 0.1)
+    responder.own(owning(VIP6), 0.0)
+    (answer,) = frames_for(responder, solicited(destination=destination))
     assert (answer.kind, answer.address) == (FrameKind.SOLICITED_ADVERTISEMENT, VIP6)
     assert (answer.frame[:6], answer.frame[38:54]) == (OTHER_MAC, ASKER6)
 
@@ -292,8 +284,8 @@ def test_solicitation_gets_unicast_reply(destination: bytes) -> None:
 @pytest.mark.rfc("4862", "5.4.3")
 def test_dad_probe_gets_multicast_reply() -> None:
     responder = a_dual_responder()
-    responder.handle(own(VIP6), 0.0)
-    (answer,) = frames_for(responder, solicited(source=ndp.UNSPECIFIED), 0.1)
+    responder.own(owning(VIP6), 0.0)
+    (answer,) = frames_for(responder, solicited(source=ndp.UNSPECIFIED))
     assert answer.kind is FrameKind.PROBE_ANSWER
     assert (answer.frame[:6], answer.frame[38:54]) == (ndp.ALL_NODES_MAC, ndp.ALL_NODES)
 
@@ -304,46 +296,46 @@ def test_dad_probe_gets_multicast_reply() -> None:
         solicited(IPv6Address("2001:db8::11")),
         solicited(destination=OTHER_MAC),
         solicited(mac=MAC),
-        replace(solicited(), interface=ETH1),
+        (ETH1, solicited()[1]),
     ],
     ids=["not owned", "for another host", "own frame", "unknown interface"],
 )
-def test_other_solicitations_are_not_answered(question: MessageReceived) -> None:
+def test_other_solicitations_are_not_answered(question: Question) -> None:
     responder = a_dual_responder()
-    responder.handle(own(VIP6), 0.0)
-    assert responder.handle(question, 0.1) == []
+    responder.own(owning(VIP6), 0.0)
+    assert responder.receive(*question) == []
 
 
 def test_ipv6_waits_for_link_local_address() -> None:
     responder = a_dual_responder(link_local=None)
     here = frozenset({ETH0})
-    assert {one.address for one in frames_for(responder, Own({VIP: here, VIP6: here}), 0.0)} == {VIP}
-    assert responder.handle(solicited(), 0.1) == []
+    assert {one.address for one in responder.own({VIP: here, VIP6: here}, 0.0)} == {VIP}
+    assert responder.receive(*solicited()) == []
     responder.check_invariants()
     run_out(responder)
-    frames = frames_for(responder, SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 9.0)
+    frames = responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}, 9.0)
     assert {one.address for one in frames} == {VIP6}
-    assert len(responder.handle(solicited(), 9.1)) == 1
+    assert len(responder.receive(*solicited())) == 1
     responder.check_invariants()
 
 
 def test_lost_link_local_address_stops_ipv6() -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
-    responder.handle(Own({VIP: here, VIP6: here}), 0.0)
-    responder.handle(SetInterfaces({ETH0: InterfaceState(MAC)}), 0.1)
+    responder.own({VIP: here, VIP6: here}, 0.0)
+    responder.set_interfaces({ETH0: InterfaceState(MAC)}, 0.1)
     responder.check_invariants()
-    assert responder.handle(solicited(), 0.2) == []
+    assert responder.receive(*solicited()) == []
     assert {one.address for _, one in run_out(responder)} == {VIP}
 
 
 def test_changed_link_local_address_only_changes_source() -> None:
     responder = a_dual_responder()
-    responder.handle(own(VIP6), 0.0)
+    responder.own(owning(VIP6), 0.0)
     run_out(responder)
     other = IPv6Address("fe80::2").packed
-    assert responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=other)}), 9.0) == []
-    (answer,) = frames_for(responder, solicited(), 9.1)
+    assert responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=other)}, 9.0) == []
+    (answer,) = frames_for(responder, solicited())
     assert answer.frame[22:38] == other
 
 
@@ -363,14 +355,14 @@ def test_changed_link_local_address_only_changes_source() -> None:
 def test_foreign_claim_is_reported(message: Message, address: IPAddress) -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
-    responder.handle(Own({VIP: here, VIP6: here}), 0.0)
-    assert responder.handle(MessageReceived(ETH0, message), 1.0) == [Claimed(ETH0, address, OTHER_MAC)]
+    responder.own({VIP: here, VIP6: here}, 0.0)
+    assert responder.receive(ETH0, message) == [Claimed(ETH0, address, OTHER_MAC)]
 
 
 def test_foreign_gratuitous_request_gets_claim_and_reply() -> None:
     responder = a_responder()
-    responder.handle(own(), 0.0)
-    claim, answer = responder.handle(asked(sender_ip=VIP.packed), 0.1)
+    responder.own(owning(), 0.0)
+    claim, answer = responder.receive(*asked(sender_ip=VIP.packed))
     assert claim == Claimed(ETH0, VIP, OTHER_MAC)
     assert isinstance(answer, SendFrame)
     assert answer.kind is FrameKind.REPLY
@@ -388,25 +380,25 @@ def test_foreign_gratuitous_request_gets_claim_and_reply() -> None:
 def test_claim_distinguishes_unicast_from_broadcast(message: Message, *, to_all: bool) -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
-    responder.handle(Own({VIP: here, VIP6: here}), 0.0)
-    (claim,) = responder.handle(MessageReceived(ETH0, message), 1.0)
+    responder.own({VIP: here, VIP6: here}, 0.0)
+    (claim,) = responder.receive(ETH0, message)
     assert isinstance(claim, Claimed)
     assert claim.to_all is to_all
 
 
 def test_own_announcement_is_no_claim() -> None:
     responder = Responder()
-    responder.handle(SetInterfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL), ETH1: InterfaceState(OTHER_MAC)}), 0.0)
+    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL), ETH1: InterfaceState(OTHER_MAC)}, 0.0)
     here = frozenset({ETH0})
-    responder.handle(Own({VIP: here, VIP6: here}), 0.0)
+    responder.own({VIP: here, VIP6: here}, 0.0)
     for message in (ArpReply(OTHER_MAC, VIP.packed), Advertisement(OTHER_MAC, OTHER_MAC, ASKER6, VIP6.packed)):
-        assert responder.handle(MessageReceived(ETH0, message), 1.0) == []
+        assert responder.receive(ETH0, message) == []
 
 
 @pytest.mark.parity("Wire > an ARP reply is ignored")
 def test_claim_of_unowned_ip_is_ignored() -> None:
     responder = a_responder()
-    assert responder.handle(MessageReceived(ETH0, ArpReply(OTHER_MAC, VIP.packed)), 1.0) == []
+    assert responder.receive(ETH0, ArpReply(OTHER_MAC, VIP.packed)) == []
 
 
 # Handover
@@ -414,23 +406,21 @@ def test_claim_of_unowned_ip_is_ignored() -> None:
 
 def test_handover_replies_without_announcing() -> None:
     responder = a_responder()
-    responder.handle(own(), 0.0)
-    assert responder.handle(StopAnnouncing(frozenset({VIP})), 0.5) == []
+    responder.own(owning(), 0.0)
+    assert responder.stop_announcing(frozenset({VIP}), 0.5) == []
     responder.check_invariants()
     assert run_out(responder) == []
-    assert responder.handle(Reannounce(frozenset({VIP})), 0.6) == []
-    assert responder.handle(SetInterfaces({ETH0: InterfaceState(OTHER_MAC)}), 0.7) == [], (
-        "not even when the MAC address changes"
-    )
-    assert len(responder.handle(asked(sender_mac=bytes.fromhex("0200000000bb")), 0.8)) == 1
+    assert responder.announce(frozenset({VIP}), 0.6) == []
+    assert responder.set_interfaces({ETH0: InterfaceState(OTHER_MAC)}, 0.7) == [], "not even when the MAC address changes"
+    assert len(responder.receive(*asked(sender_mac=bytes.fromhex("0200000000bb")))) == 1
 
 
 def test_owning_again_cancels_handover() -> None:
     responder = a_responder()
-    responder.handle(own(), 0.0)
-    responder.handle(StopAnnouncing(frozenset({VIP})), 0.5)
-    responder.handle(own(), 0.6)
-    assert [one.kind for one in frames_for(responder, Reannounce(frozenset({VIP})), 0.7)] == [
+    responder.own(owning(), 0.0)
+    responder.stop_announcing(frozenset({VIP}), 0.5)
+    responder.own(owning(), 0.6)
+    assert [one.kind for one in responder.announce(frozenset({VIP}), 0.7)] == [
         FrameKind.GRATUITOUS_REQUEST,
         FrameKind.GRATUITOUS_REPLY,
     ]
@@ -439,16 +429,15 @@ def test_owning_again_cancels_handover() -> None:
 def test_events_for_unowned_ip_are_ignored() -> None:
     responder = a_responder()
     other = frozenset({IPv4Address("192.0.2.99")})
-    assert responder.handle(StopAnnouncing(other), 0.0) == []
-    assert responder.handle(Reannounce(other), 0.0) == []
+    assert responder.stop_announcing(other, 0.0) == []
+    assert responder.announce(other, 0.0) == []
     responder.check_invariants()
 
 
 def test_single_announcement() -> None:
     responder = a_responder()
-    responder.handle(own(), 0.0)
-    once = Reannounce(frozenset({VIP}), once=True)
-    assert responder.handle(once, 0.5) == [], "it is being announced anyway"
+    responder.own(owning(), 0.0)
+    assert responder.announce(frozenset({VIP}), 0.5, once=True) == [], "it is being announced anyway"
     run_out(responder)
-    assert len(responder.handle(once, 60.0)) == 2
+    assert len(responder.announce(frozenset({VIP}), 60.0, once=True)) == 2
     assert run_out(responder) == []
