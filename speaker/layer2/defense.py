@@ -17,9 +17,9 @@ has just left, an unknown host must also keep claiming for 15 s.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import islice
-from typing import TypeVar, assert_never
+from typing import TypeVar
 
 import msgspec
 
@@ -57,23 +57,6 @@ CLAIMANTS_MAX = 16
 """How many claimants are tracked per IP; the least recent one is evicted."""
 
 _Key = TypeVar("_Key")
-
-
-class Claim(msgspec.Struct, frozen=True):
-    """Event: a host with another MAC address (6 bytes) claimed an IP that this node owns and is not handing over."""
-
-    address: IPAddress
-    mac: bytes
-    interface: str
-
-
-class OwnershipLost(msgspec.Struct, frozen=True):
-    """Event: this node no longer owns these IPs."""
-
-    addresses: frozenset[IPAddress]
-
-
-Event = Claim | OwnershipLost | Speakers
 
 
 class Defend(msgspec.Struct, frozen=True):
@@ -140,7 +123,7 @@ class _DefendedAddress(msgspec.Struct):
 class Defense:
     """The state machine that reannounces an IP when another host claims it, and reports lasting conflicts.
 
-    Call handle() for each event, and tick() at wake_at(). Times are seconds on a monotonic clock.
+    Call tick() after each input, and at wake_at(). Times are seconds on a monotonic clock.
     """
 
     def __init__(self, me: NodeName) -> None:
@@ -155,19 +138,6 @@ class Defense:
         """When the claims to each IP have settled."""
         self._unknown: dict[tuple[IPAddress, bytes], float] = {}
         """When each unknown claimant counts as foreign."""
-
-    def handle(self, event: Event, now: float) -> list[Effect]:
-        """Process another host's claim to an IP, a lost IP or a membership change; return the announcements and reports due."""
-        match event:
-            case Claim():
-                self._record(event, now)
-            case OwnershipLost():
-                self._forget(event.addresses)
-            case Speakers():
-                self._observe(event, now)
-            case _:
-                assert_never(event)
-        return self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
         """Return the reannouncements of disputed IPs that are due, and conflict reports about hosts that are no speakers."""
@@ -196,23 +166,25 @@ class Defense:
                 by_address[address] = recent
         return by_address
 
-    def _record(self, claim: Claim, now: float) -> None:
-        known = self._addresses.setdefault(claim.address, _DefendedAddress())
-        before = known.claimants.pop(claim.mac, None)
+    def claimed(self, address: IPAddress, mac: bytes, interface: str, now: float) -> None:
+        """Record that a host with another MAC address (6 bytes) claims an IP that this node owns and is not handing over."""
+        known = self._addresses.setdefault(address, _DefendedAddress())
+        before = known.claimants.pop(mac, None)
         if before is None and len(known.claimants) >= CLAIMANTS_MAX:
             oldest = next(iter(known.claimants))
             del known.claimants[oldest]
             known.reported.pop(oldest, None)
         if before is None:
-            conflict = Conflict(claim.interface, count=1, last_s=now, since_s=now)
+            conflict = Conflict(interface, count=1, last_s=now, since_s=now)
         else:
             has_paused = now - before.last_s > PAUSE_MAX_S
             since_s = now if has_paused else before.since_s
-            conflict = Conflict(claim.interface, before.count + 1, now, since_s, before.foreign)
-        known.claimants[claim.mac] = conflict
-        self._due.setdefault(claim.address, now + SETTLE_S)
+            conflict = Conflict(interface, before.count + 1, now, since_s, before.foreign)
+        known.claimants[mac] = conflict
+        self._due.setdefault(address, now + SETTLE_S)
 
-    def _forget(self, addresses: frozenset[IPAddress]) -> None:
+    def forget(self, addresses: Collection[IPAddress]) -> None:
+        """Drop the claims to IPs that this node no longer owns."""
         for address in addresses:
             self._addresses.pop(address, None)
             self._due.pop(address, None)
@@ -273,7 +245,8 @@ class Defense:
             return True
         return mac in self._speakers.node_of and not known.defended_late
 
-    def _observe(self, speakers: Speakers, now: float) -> None:
+    def observe(self, speakers: Speakers, now: float) -> None:
+        """Store the current members and their MAC addresses."""
         if speakers is self._speakers:
             return
         members = speakers.members or frozenset()

@@ -8,10 +8,8 @@ not decide ownership and ignores IPs without a successor.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from collections.abc import Set as AbstractSet
+from collections.abc import Container, Iterable, Mapping
 from enum import StrEnum
-from typing import assert_never
 
 import msgspec
 
@@ -24,32 +22,6 @@ MAX_WAIT_S = HANDOVER_WAIT_S
 """The longest wait for all addresses given to one successor at once, however many."""
 EARLY_ANNOUNCEMENT_S = 1.0
 """An announcement this shortly before the handover starts came from the successor, which learned of the move first."""
-
-
-class Begin(msgspec.Struct, frozen=True):
-    """Event: these IPs move to other nodes, so keep replying until those announce them.
-
-    The `patient` IPs still work here, so they can wait longer.
-    """
-
-    to: Mapping[IPAddress, NodeName]
-    patient: AbstractSet[IPAddress] = frozenset()
-
-
-class Cancel(msgspec.Struct, frozen=True):
-    """Event: stop waiting for other nodes to announce these IPs, because this node keeps them or nobody takes them."""
-
-    addresses: frozenset[IPAddress]
-
-
-class AnnouncementReceived(msgspec.Struct, frozen=True):
-    """Event: another host announced an IP that this node replies for; `by` is its node, None if unknown."""
-
-    address: IPAddress
-    by: NodeName | None = None
-
-
-Event = Begin | Cancel | AnnouncementReceived
 
 
 class Cause(StrEnum):
@@ -77,7 +49,7 @@ class _PendingHandover(msgspec.Struct, frozen=True):
 class Handover:
     """The state machine that keeps replying for an IP until its new owner has announced it.
 
-    Call handle() for each event, and tick() at wake_at(). Times are seconds on a monotonic clock.
+    Call tick() at wake_at(). Times are seconds on a monotonic clock.
     """
 
     def __init__(self) -> None:
@@ -96,32 +68,35 @@ class Handover:
         """The new owner of each IP that is moving away from this node."""
         return {address: pending.to for address, pending in self._pending.items()}
 
-    def handle(self, event: Event, now: float) -> list[Release]:
-        """Process the start or cancellation of a move, or another node's announcement; return the IPs to stop replying for."""
-        released: list[Release] = []
-        match event:
-            case Begin():
-                for address, to in event.to.items():
-                    known = self._pending.get(address)
-                    if known is None or known.to != to:
-                        self._pending[address] = _PendingHandover(to, now, address in event.patient)
-                    announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
-                    just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
-                    may_be_successor = announcer in {to, None}
-                    if just_announced and may_be_successor:
-                        released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
-            case Cancel():
-                for address in event.addresses:
-                    self._pending.pop(address, None)
-                    self._announcements.pop(address, None)
-            case AnnouncementReceived():
-                if event.address in self._pending:
-                    released.append(self._release(event.address, Cause.SUCCESSOR_HEARD, now))
-                else:
-                    self._announcements[event.address] = (now, event.by)
-            case _:
-                assert_never(event)
+    def begin(self, successors: Mapping[IPAddress, NodeName], now: float, patient: Container[IPAddress] = ()) -> list[Release]:
+        """Start waiting for other nodes to announce these IPs; return those for which they have just done so.
+
+        The `patient` IPs still work here, so they can wait longer.
+        """
+        released = []
+        for address, to in successors.items():
+            known = self._pending.get(address)
+            if known is None or known.to != to:
+                self._pending[address] = _PendingHandover(to, now, address in patient)
+            announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
+            just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
+            may_be_successor = announcer in {to, None}
+            if just_announced and may_be_successor:
+                released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
         return released
+
+    def cancel(self, addresses: Iterable[IPAddress]) -> None:
+        """Stop waiting for other nodes to announce these IPs, because this node keeps them or nobody takes them."""
+        for address in addresses:
+            self._pending.pop(address, None)
+            self._announcements.pop(address, None)
+
+    def announced(self, address: IPAddress, now: float, by: NodeName | None = None) -> list[Release]:
+        """Record another host's announcement, which ends the IP's handover. `by` is its node, None if unknown."""
+        if address in self._pending:
+            return [self._release(address, Cause.SUCCESSOR_HEARD, now)]
+        self._announcements[address] = (now, by)
+        return []
 
     def tick(self, now: float) -> list[Release]:
         """Return the IPs to stop replying for, because their new owner has not announced them in time."""

@@ -21,8 +21,8 @@ from speaker.decide.world import Link, Speakers
 from speaker.gossip.membership import Membership
 from speaker.gossip.sticky import StickyTable
 from speaker.layer2.arp_budget import ArpBudget
-from speaker.layer2.defense import Claim, ConflictReport, Defend, Defense, Effect, OwnershipLost
-from speaker.layer2.handover import WAIT_S, AnnouncementReceived, Begin, Cancel, Cause, Handover, Release
+from speaker.layer2.defense import ConflictReport, Defend, Defense
+from speaker.layer2.handover import WAIT_S, Cause, Handover, Release
 from speaker.layer2.responder import engine
 from speaker.layer2.responder.engine import ResponderEngine
 from speaker.layer2.responder.state_machine import Claimed
@@ -176,30 +176,36 @@ class Ownership:
             elif interfaces != owned.get(address, frozenset()) or address in self.handover:
                 changes[address] = interfaces
         if changes or handovers:
-            self._change(changes, Begin(handovers, patient))
+            self._change(changes, handovers, patient)
         if sticky:
             self._update_sticky(sticky)
 
-    def _change(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], handovers: Begin) -> None:
+    def _change(
+        self,
+        changes: Mapping[IPAddress, frozenset[InterfaceName]],
+        handovers: Mapping[IPAddress, NodeName],
+        patient: AbstractSet[IPAddress],
+    ) -> None:
         """Start and stop answering ARP and NDP for IPs.
 
         One that moves to another node is answered until that node announces it.
         """
         now = self._loop.time()
         reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self.handover]
-        self.handover.handle(Cancel(frozenset(changes)), now)
+        self.handover.cancel(changes)
         if changes:
             self._engine.own(changes)
         if reclaimed:
             self._engine.announce(reclaimed)
-        lost = handovers.to.keys() | {address for address, interfaces in changes.items() if not interfaces}
-        self._defend(self.defense.handle(OwnershipLost(frozenset(lost)), now))
-        if handovers.to:
-            self._start_handover(handovers)
+        lost = handovers.keys() | {address for address, interfaces in changes.items() if not interfaces}
+        self.defense.forget(lost)
+        self._defend(now)
+        if handovers:
+            self._start_handover(handovers, patient)
 
-    def _start_handover(self, handovers: Begin) -> None:
-        self._engine.stop_announcing(handovers.to)
-        self._release(self.handover.handle(handovers, self._loop.time()))
+    def _start_handover(self, successors: Mapping[IPAddress, NodeName], patient: AbstractSet[IPAddress]) -> None:
+        self._engine.stop_announcing(successors)
+        self._release(self.handover.begin(successors, self._loop.time(), patient))
         self._wake_for_handovers()
 
     def _wake_for_handovers(self) -> None:
@@ -224,7 +230,7 @@ class Ownership:
         self._handed_over.clear()
         owned = self._engine.owned()
         to = {address: successor for address, successor in successors.items() if address in owned}
-        self._start_handover(Begin({**to, **self.handover.successors}, patient=to.keys()))
+        self._start_handover({**to, **self.handover.successors}, patient=to.keys())
         if self.handover:
             await self._handed_over.wait()
 
@@ -236,7 +242,9 @@ class Ownership:
 
     def observe_speakers(self, speakers: Speakers) -> None:
         """Update the known speakers for IP conflict handling, so that one that just left is not taken for a foreign host."""
-        self._defend(self.defense.handle(speakers, self._loop.time()))
+        now = self._loop.time()
+        self.defense.observe(speakers, now)
+        self._defend(now)
 
     def reannounce_after_partition(self, healed_partitions: int) -> None:
         """Announce all IPs again after a network partition heals, because the other side may have announced them too."""
@@ -258,15 +266,18 @@ class Ownership:
         disputed = claimed.address not in self.handover
         by = speakers.node_of.get(claimed.mac)
         if claimed.to_all:  # A unicast reply may come from the previous owner, in response to our announcement.
-            self._release(self.handover.handle(AnnouncementReceived(claimed.address, by), now))
+            self._release(self.handover.announced(claimed.address, now, by))
         if disputed:
             if by is not None and self._moves is not None:
                 self._moves.claimed(claimed.address, by)
-            known = self.defense.handle(speakers, now)
-            self._defend([*known, *self.defense.handle(Claim(claimed.address, claimed.mac, claimed.interface), now)])
+            self.defense.observe(speakers, now)
+            self._defend(now)
+            self.defense.claimed(claimed.address, claimed.mac, claimed.interface, now)
+            self._defend(now)
 
-    def _defend(self, effects: Iterable[Effect]) -> None:
-        """Reannounce the IPs that other hosts have claimed, and queue the conflict reports."""
+    def _defend(self, now: float) -> None:
+        """Reannounce the IPs that other hosts have claimed, and queue the conflict reports, as far as that is due."""
+        effects = self.defense.tick(now)
         defended = [one.address for one in effects if isinstance(one, Defend)]
         if defended:
             self._engine.announce(defended, once=True)
@@ -314,7 +325,7 @@ class Ownership:
         now = self._loop.time()
         self._remind_successors()
         self._release(self.handover.tick(now))
-        self._defend(self.defense.handle(self._gossip.speakers, now))
+        self.observe_speakers(self._gossip.speakers)
         if settled := self.sticky_table.settled(now):  # Claim only those for which this node is still preferred.
             preferred = {one.sticky_ips[0] for one in self._plan.decisions.values() if one.preferred == self.sticky_table.me}
             self._claim_sticky([address for address in settled if address in preferred])

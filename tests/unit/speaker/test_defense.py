@@ -20,12 +20,10 @@ from speaker.layer2.defense import (
     REPORT_INTERVAL_S,
     SETTLE_S,
     SPEAKER_REPORT_AFTER_S,
-    Claim,
     ConflictReport,
     Defend,
     Defense,
     Effect,
-    OwnershipLost,
 )
 from tests.support.builders_speaker import OTHER_MAC, VIP, nodes
 
@@ -34,8 +32,14 @@ OURS = bytes.fromhex("0200000000bb")
 A, B = NodeName("a"), NodeName("b")
 
 
-def claim(mac: bytes = STRANGER, address: IPAddress = VIP) -> Claim:
-    return Claim(address, mac, "eth0")
+def claim(claims: Defense, now: float, mac: bytes = STRANGER, address: IPAddress = VIP) -> list[Effect]:
+    claims.claimed(address, mac, "eth0", now)
+    return claims.tick(now)
+
+
+def observe(claims: Defense, speakers: Speakers, now: float) -> list[Effect]:
+    claims.observe(speakers, now)
+    return claims.tick(now)
 
 
 def settled(claims: Defense) -> list[Effect]:
@@ -46,7 +50,7 @@ def settled(claims: Defense) -> list[Effect]:
 
 def test_foreign_claim_is_defended_and_reported_after_delay() -> None:
     claims = Defense(A)
-    assert claims.handle(claim(), 1.0) == []
+    assert claim(claims, 1.0) == []
     assert claims.wake_at() == 1.0 + SETTLE_S
     assert settled(claims) == [Defend(VIP)]
     assert claims.wake_at() == 1.0 + SETTLE_S + FOREIGN_AFTER_S
@@ -56,19 +60,19 @@ def test_foreign_claim_is_defended_and_reported_after_delay() -> None:
 
 def test_late_identified_speaker_is_not_foreign() -> None:
     claims = Defense(A)
-    claims.handle(claim(OURS), 1.0)
+    claim(claims, 1.0, OURS)
     assert settled(claims) == [Defend(VIP)]
-    claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), 2.0)
+    observe(claims, Speakers(nodes("a b"), macs={B: [OURS]}), 2.0)
     assert settled(claims) == []
     assert claims.wake_at() is None
 
 
 def test_a_speakers_claim_within_the_interval_is_answered_at_its_end() -> None:
     claims = Defense(A)
-    claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
-    claims.handle(claim(OURS), 1.0)
+    observe(claims, Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
+    claim(claims, 1.0, OURS)
     assert settled(claims) == [Defend(VIP)]
-    claims.handle(claim(OURS), 1.5)
+    claim(claims, 1.5, OURS)
     assert claims.tick(1.5 + SETTLE_S) == []
     assert claims.tick(1.0 + SETTLE_S + MEMBER_DEFEND_INTERVAL_S) == [Defend(VIP)]
     assert claims.wake_at() is None
@@ -76,11 +80,11 @@ def test_a_speakers_claim_within_the_interval_is_answered_at_its_end() -> None:
 
 def test_a_lost_speakers_last_claim_is_answered_late_but_its_answer_to_that_is_not() -> None:
     claims = Defense(A)
-    claims.handle(Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
+    observe(claims, Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
     defended_at = []
     for step in range(240):
         now = step / 4
-        effects = claims.handle(claim(OURS), now) if now in {1, 2, 12} else claims.tick(now)
+        effects = claim(claims, now, OURS) if now in {1, 2, 12} else claims.tick(now)
         if Defend(VIP) in effects:
             defended_at.append(now)
     assert defended_at == [1.25, 11.25]
@@ -90,9 +94,10 @@ def test_a_lost_speakers_last_claim_is_answered_late_but_its_answer_to_that_is_n
 def test_released_ip_is_not_defended() -> None:
     claims = Defense(A)
     for wait_s in (0.1, SETTLE_S):
-        claims.handle(claim(), 1.0)
+        claim(claims, 1.0)
         claims.tick(1.0 + wait_s)
-        assert claims.handle(OwnershipLost(frozenset({VIP})), 1.0 + wait_s) == []
+        claims.forget({VIP})
+        assert claims.tick(1.0 + wait_s) == []
         assert claims.wake_at() is None
         assert claims.conflicts(1.0 + wait_s) == {}
 
@@ -101,7 +106,7 @@ def test_released_ip_is_not_defended() -> None:
 def test_defense_and_reports_are_rate_limited() -> None:
     claims, effects, now = Defense(A), list[tuple[float, Effect]](), 0.0
     while now < REPORT_INTERVAL_S + DEFEND_INTERVAL_S:
-        effects += [(now, one) for one in claims.handle(claim(), now)]
+        effects += [(now, one) for one in claim(claims, now)]
         now += 0.1
     defences = [at for at, one in effects if isinstance(one, Defend)]
     assert len(defences) == (REPORT_INTERVAL_S + DEFEND_INTERVAL_S) / DEFEND_INTERVAL_S
@@ -111,18 +116,18 @@ def test_defense_and_reports_are_rate_limited() -> None:
 
 def test_member_claim_is_defended_sooner() -> None:
     claims = Defense(A)
-    claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
+    observe(claims, Speakers(nodes("a b"), macs={B: [OURS]}), 0.0)
     for second in (0.0, MEMBER_DEFEND_INTERVAL_S):
-        claims.handle(claim(OURS), second)
+        claim(claims, second, OURS)
         assert settled(claims) == [Defend(VIP)]
 
 
 def test_partitioned_speaker_gets_foreign_rate_limit() -> None:
     claims = Defense(A)
-    claims.handle(Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
-    claims.handle(claim(OURS), 0.0)
+    observe(claims, Speakers(nodes("a"), macs={B: [OURS]}), 0.0)
+    claim(claims, 0.0, OURS)
     assert settled(claims) == [Defend(VIP)]
-    claims.handle(claim(OURS), MEMBER_DEFEND_INTERVAL_S)
+    claim(claims, MEMBER_DEFEND_INTERVAL_S, OURS)
     assert settled(claims) == []
 
 
@@ -130,12 +135,12 @@ def test_partitioned_speaker_gets_foreign_rate_limit() -> None:
 def test_only_persistent_speaker_claim_is_reported(members: str) -> None:
     """Old and new owners overlap for a moment in every rollout, and one after the other."""
     claims = Defense(A)
-    claims.handle(Speakers(nodes(members), macs={B: [OURS]}), 0.0)
+    observe(claims, Speakers(nodes(members), macs={B: [OURS]}), 0.0)
 
     def reports_between(first_s: float, last_s: float) -> list[Effect]:
         effects: list[Effect] = []
         for step in range(int((last_s - first_s) / SPEAKER_REPORT_AFTER_S * 4) + 1):
-            effects += claims.handle(claim(OURS), first_s + step * SPEAKER_REPORT_AFTER_S / 4)
+            effects += claim(claims, first_s + step * SPEAKER_REPORT_AFTER_S / 4, OURS)
             effects += settled(claims)
         return [effect for effect in effects if isinstance(effect, ConflictReport)]
 
@@ -146,9 +151,9 @@ def test_only_persistent_speaker_claim_is_reported(members: str) -> None:
 
 def test_each_claimant_is_reported_and_counted() -> None:
     claims = Defense(A)
-    claims.handle(claim(), 1.0)
-    claims.handle(claim(OURS), 1.01)
-    claims.handle(claim(), 1.02)
+    claim(claims, 1.0)
+    claim(claims, 1.01, OURS)
+    claim(claims, 1.02)
     assert settled(claims) == [Defend(VIP)]
     assert settled(claims) == [ConflictReport(VIP, OURS, "eth0", None, 1, 1), ConflictReport(VIP, STRANGER, "eth0", None, 2, 2)]
     shown = claims.conflicts(2.0)[VIP]
@@ -159,7 +164,7 @@ def test_each_claimant_is_reported_and_counted() -> None:
 def test_claimant_table_is_bounded() -> None:
     claims = Defense(A)
     for index in range(1000):
-        claims.handle(claim(b"\x02" + index.to_bytes(5, "big")), 1.0)
+        claim(claims, 1.0, b"\x02" + index.to_bytes(5, "big"))
     assert len(claims.conflicts(1.0)[VIP]) == CLAIMANTS_MAX
 
 
@@ -183,17 +188,17 @@ def test_no_address_is_defended_more_often_than_the_limit(script: list[tuple[IPv
         now += wait
         if lost:
             defended.pop(address, None)
-            claims.handle(OwnershipLost(frozenset({address})), now)
-        check(claims.handle(claim(mac, address), now), now)
+            claims.forget({address})
+        check(claim(claims, now, mac, address), now)
 
 
 @pytest.mark.parametrize(("claiming_s", "reports"), [(5, 0), (30, 1)])
 def test_beside_metallb_an_unknown_mac_is_foreign_only_if_it_keeps_claiming(claiming_s: int, reports: int) -> None:
     claims = Defense(A)
-    effects = claims.handle(Speakers(nodes("a b metallb"), macs={B: [OURS]}), 0.0)
+    effects = observe(claims, Speakers(nodes("a b metallb"), macs={B: [OURS]}), 0.0)
     for second in range(claiming_s + 1):
-        effects += claims.handle(claim(), second) + claims.tick(second + SETTLE_S)
-    effects += claims.handle(Speakers(nodes("a b"), macs={B: [OURS]}), claiming_s + 1)  # Its node is migrated next.
+        effects += claim(claims, second) + claims.tick(second + SETTLE_S)
+    effects += observe(claims, Speakers(nodes("a b"), macs={B: [OURS]}), claiming_s + 1)  # Its node is migrated next.
     effects += claims.tick(claiming_s + 2 * FOREIGN_AFTER_S)
     assert Defend(VIP) in effects
     assert sum(isinstance(one, ConflictReport) for one in effects) == reports
@@ -202,7 +207,7 @@ def test_beside_metallb_an_unknown_mac_is_foreign_only_if_it_keeps_claiming(clai
 def test_each_claim_is_new_in_one_report() -> None:
     claims, effects = Defense(A), list[Effect]()
     for second in range(100):
-        effects += claims.handle(claim(), second) + claims.tick(second + SETTLE_S)
+        effects += claim(claims, second) + claims.tick(second + SETTLE_S)
     first, second_report = (one for one in effects if isinstance(one, ConflictReport))
     assert first.new + second_report.new == second_report.count
 
@@ -210,8 +215,8 @@ def test_each_claim_is_new_in_one_report() -> None:
 @pytest.mark.parametrize(("after_s", "reports"), [(0.1, 0), (60.0, 1)])
 def test_a_metallb_speaker_that_announces_after_leaving_memberlist_is_not_foreign(after_s: float, reports: int) -> None:
     claims = Defense(A)
-    claims.handle(Speakers(nodes("a metallb")), 0.0)
-    claims.handle(Speakers(nodes("a")), 100.0)
-    claims.handle(claim(), 100.0 + after_s)
+    observe(claims, Speakers(nodes("a metallb")), 0.0)
+    observe(claims, Speakers(nodes("a")), 100.0)
+    claim(claims, 100.0 + after_s)
     assert settled(claims) == [Defend(VIP)]
     assert len(settled(claims)) == reports
