@@ -17,9 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Enum, auto
-from typing import Final, assert_never
-
-import msgspec
+from typing import Final
 
 RETRY_S = 1.0
 """The pause after a failed read of the Node."""
@@ -31,45 +29,6 @@ UNRELATED_DEATH_S: Final = 30.0
 
 A member that died this long before an isolation was not lost with it. It may be switched off for good.
 """
-
-
-class IsolationBegan(msgspec.Struct, frozen=True):
-    """Event: `lost` out of `of` members, counting this one, were lost at once, which suggests a network partition."""
-
-    lost: int
-    of: int
-
-
-class MemberLost(msgspec.Struct, frozen=True):
-    """Another member failed; `alone` if it was the last."""
-
-    alone: bool = False
-
-
-class IsolationEnded(msgspec.Struct, frozen=True):
-    """Most members are back; `all_back` if none is missing."""
-
-    all_back: bool = False
-
-
-class CarrierChanged(msgspec.Struct, frozen=True):
-    """The network that clients and memberlist share lost or regained carrier."""
-
-    carrier: bool
-
-
-class NodeReadEnded(msgspec.Struct, frozen=True):
-    """The read of this speaker's Node that started at `begun` has ended; `error` is empty on success."""
-
-    begun: float
-    error: str
-
-
-Event = IsolationBegan | MemberLost | IsolationEnded | CarrierChanged | NodeReadEnded
-
-
-class ReadNode(msgspec.Struct, frozen=True):
-    """Read this speaker's Node now, then send a NodeReadEnded."""
 
 
 class GuardState(Enum):
@@ -84,13 +43,14 @@ class GuardState(Enum):
 class PartitionGuard:
     """The state machine that blocks takeovers during a suspected network partition.
 
-    Call handle() for each event and tick() at wake_at().
+    Call tick() after each input, and at wake_at().
     """
 
     def __init__(self) -> None:
         self.state = GuardState.CONNECTED
         self.carrier = True
-        self._began = IsolationBegan(0, 0)
+        self._lost_count = 0
+        self._member_count = 0
         self._began_at = 0.0
         self._majority_back = False
         self._saw_outage = False
@@ -118,7 +78,7 @@ class PartitionGuard:
         else:
             condition = "it has carrier again"
         return (
-            f"{self._began.lost} of {self._began.of} speakers were lost at once, so this node may be partitioned; "
+            f"{self._lost_count} of {self._member_count} speakers were lost at once, so this node may be partitioned; "
             f"it takes over IPs once {condition}"
         )
 
@@ -126,42 +86,17 @@ class PartitionGuard:
         """Return whether a member that was lost in this partition is still dead, given the dead members' times of death."""
         return any(at > self._began_at - UNRELATED_DEATH_S for at in died_at)
 
-    def handle(self, event: Event, now: float) -> list[ReadNode]:
-        """Update the partition state for an event; return a request to read this speaker's Node if one is due."""
-        match event:
-            case IsolationBegan():
-                self._begin(event, now)
-            case MemberLost():
-                self._lose(event, now)
-            case IsolationEnded():
-                self._majority_back = True
-                if event.all_back or self.state is GuardState.MINORITY:
-                    self.state = GuardState.CONNECTED
-                    self._due_at = None
-                self._rejoin(now)
-            case CarrierChanged():
-                self.carrier = event.carrier
-                if event.carrier and self.state is GuardState.CUT_OFF:
-                    self._due_at = now
-                    if self._began.of <= 2:  # The API server may have died with the only other node.
-                        self._rejoin(now)
-            case NodeReadEnded():
-                self._read_ended(event, now)
-            case _:
-                assert_never(event)
-        return self.tick(now)
-
-    def tick(self, now: float) -> list[ReadNode]:
-        """End the wait for rejoining members, or request a read of this speaker's Node, if that is due."""
+    def tick(self, now: float) -> bool:
+        """End the wait for rejoining members if that is due. Return whether to read the Node now, and call read_ended()."""
         due_at = self.wake_at()
         if due_at is None or now < due_at:
-            return []
+            return False
         self._due_at = None
         if self.state is GuardState.REJOINING:
             self.state = GuardState.CONNECTED if self._majority_back else GuardState.MINORITY
-            return []
+            return False
         self._reading = True
-        return [ReadNode()]
+        return True
 
     def wake_at(self) -> float | None:
         """Return when tick() is due next; None if only an event can change anything."""
@@ -170,39 +105,59 @@ class PartitionGuard:
             return None
         return self._due_at
 
-    def _lose(self, event: MemberLost, now: float) -> None:
-        if event.alone and not self.active and not self.carrier:  # Of two members, only carrier shows which is cut off.
-            self._begin(IsolationBegan(1, 2), now)
+    def member_lost(self, now: float, *, alone: bool = False) -> None:
+        """Record that another member has failed; `alone` if it was the last."""
+        if alone and not self.active and not self.carrier:  # Of two members, only carrier shows which is cut off.
+            self.isolation_began(1, 2, now)
         elif self.active and not self._majority_back:
             self._cut_off(now)
 
-    def _begin(self, event: IsolationBegan, now: float) -> None:
-        self._began = event
+    def isolation_began(self, lost: int, of: int, now: float) -> None:
+        """Record that `lost` out of `of` members, counting this one, were lost at once, which suggests a network partition."""
+        self._lost_count = lost
+        self._member_count = of
         self._began_at = now
         self._majority_back = False
         self._saw_outage = not self.carrier
         self._cut_off(now)
+
+    def isolation_ended(self, now: float, *, all_back: bool = False) -> None:
+        """Record that most members are back; `all_back` if none is missing."""
+        self._majority_back = True
+        if all_back or self.state is GuardState.MINORITY:
+            self.state = GuardState.CONNECTED
+            self._due_at = None
+        self._rejoin(now)
+
+    def carrier_changed(self, now: float, *, carrier: bool) -> None:
+        """Record that the network which clients and memberlist share has lost or regained carrier."""
+        self.carrier = carrier
+        if carrier and self.state is GuardState.CUT_OFF:
+            self._due_at = now
+            if self._member_count <= 2:  # The API server may have died with the only other node.
+                self._rejoin(now)
+
+    def read_ended(self, begun: float, error: str, now: float) -> None:
+        """Record the end of the read of this speaker's Node that started at `begun`; `error` is empty on success."""
+        self._reading = False
+        if self.state is not GuardState.CUT_OFF:
+            return
+        self._error = error
+        if error:
+            self._saw_outage = True
+            self._due_at = now + RETRY_S
+            return
+        began_after_loss = begun >= self._lost_at  # An earlier read proves nothing about the network now.
+        if began_after_loss and self.carrier:
+            self._rejoin(now)
+        else:
+            self._due_at = now
 
     def _cut_off(self, now: float) -> None:
         self.state = GuardState.CUT_OFF
         self._lost_at = now
         self._error = ""
         self._due_at = now
-
-    def _read_ended(self, event: NodeReadEnded, now: float) -> None:
-        self._reading = False
-        if self.state is not GuardState.CUT_OFF:
-            return
-        self._error = event.error
-        if event.error:
-            self._saw_outage = True
-            self._due_at = now + RETRY_S
-            return
-        began_after_loss = event.begun >= self._lost_at  # An earlier read proves nothing about the network now.
-        if began_after_loss and self.carrier:
-            self._rejoin(now)
-        else:
-            self._due_at = now
 
     def _rejoin(self, now: float) -> None:
         if self.state is GuardState.CUT_OFF:
