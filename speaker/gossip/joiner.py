@@ -20,7 +20,7 @@ from memberlist.agent import Agent
 from memberlist.safeguards import CHECKERS
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.gossip.deferral import Deferral
-from speaker.gossip.joining import Effect, Join, JoinEnded, JoinState, MembersChanged, PodsListed, ReleaseCause, Released
+from speaker.gossip.joining import Effect, Join, JoinState, ReleaseCause, Released
 from speaker.gossip.key_mismatch import KeyMismatches, mismatch_message
 
 PODS_LOGGED_MAX: Final = 16
@@ -84,7 +84,8 @@ class Joiner:
         self.join_state = JoinState(random.Random())  # noqa: S311 - picks Pods, not a secret
         self._listed_pods: Mapping[IPAddress, NodeName] | None = None
         self._listed_as_off = False
-        self._last_members_event = MembersChanged(frozenset())
+        self._last_members: frozenset[NodeName] = frozenset()
+        self._was_forming = False
         self._logged_seeds.clear()
 
     def sync(self, agent: Agent, group: asyncio.TaskGroup) -> None:
@@ -120,12 +121,13 @@ class Joiner:
         members = self._members()
         forming = not self.released and self._forming()
         # The set is replaced on every change, so its identity is enough.
-        if members is self._last_members_event.names and forming == self._last_members_event.forming:
+        if members is self._last_members and forming == self._was_forming:
             return []
+        self._last_members = members
+        self._was_forming = forming
         # Only the first few members by name search for missing speakers, or all would call a dead node.
         searchers = heapq.nsmallest(CHECKERS, members)
-        self._last_members_event = MembersChanged(members, forming, search=self._me in searchers)
-        return self.join_state.handle(self._last_members_event, now)
+        return self.join_state.members_changed(members, now, forming=forming, search=self._me in searchers)
 
     def _sync_pods(self, now: float) -> list[Effect]:
         """Pass the other speaker Pods to the state machine, if they have changed."""
@@ -138,7 +140,7 @@ class Joiner:
         self._listed_as_off = may_be_off
         if not unchanged:
             self._note_pods(pods)
-        return self.join_state.handle(PodsListed(pods, may_be_off), now)
+        return self.join_state.pods_listed(pods, now, may_be_off=may_be_off)
 
     def _note_pods(self, pods: Mapping[IPAddress, NodeName]) -> None:
         self._listed_pods = pods
@@ -196,7 +198,7 @@ class Joiner:
 
         # The members come first, because the state machine judges by them whether to contact more Pods.
         effects = self._sync_members(now)
-        effects += self.join_state.handle(JoinEnded(seed, answered=answered), now)
+        effects += self.join_state.join_ended(seed, now, answered=answered)
         self._perform(effects, agent, group)
         if not self.join_state.in_progress:
             self._report_key_mismatches()

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum, StrEnum, auto
-from typing import assert_never
 
 import msgspec
 
@@ -56,37 +55,6 @@ LOST_JOIN_TIMEOUT_S = 1.5
 """The timeout for a former member: during a partition none answers, and the kernel repeats a SYN after 1 s, then less often."""
 
 
-class PodsListed(msgspec.Struct, frozen=True):
-    """The running speaker Pods other than our own, by address, each with its node.
-
-    Their nodes `may_be_off` if this one has just booted, or if none of them is Ready.
-    """
-
-    others: Mapping[IPAddress, NodeName]
-    may_be_off: bool = False
-
-
-class MembersChanged(msgspec.Struct, frozen=True):
-    """Event: the memberlist members, this one included, have changed. The cluster is `forming` while none of them announces.
-
-    In a majority, only the speakers that `search` contact Pods that are no members, so that a dead node is not called by all.
-    """
-
-    names: frozenset[NodeName]
-    forming: bool = False
-    search: bool = True
-
-
-class JoinEnded(msgspec.Struct, frozen=True):
-    """An attempt to join through one Pod has ended."""
-
-    seed: IPAddress
-    answered: bool
-
-
-Event = PodsListed | MembersChanged | JoinEnded
-
-
 class ReleaseCause(StrEnum):
     """Why a starting speaker may begin to announce: it has joined the others, is alone, or got no answer."""
 
@@ -97,7 +65,7 @@ class ReleaseCause(StrEnum):
 
 
 class Join(msgspec.Struct, frozen=True):
-    """Try to join through these IPs concurrently; each attempt ends with a JoinEnded within `limit_s`."""
+    """Try to join through these IPs concurrently, and call join_ended() for each within `limit_s`."""
 
     seeds: tuple[IPAddress, ...]
     limit_s: float = JOIN_TIMEOUT_S
@@ -124,7 +92,9 @@ class JoinPhase(Enum):
 
 
 class JoinState:
-    """The state machine that joins the memberlist cluster. Call handle() for each event and tick() at wake_at().
+    """The state machine that joins the memberlist cluster. Each input returns the effects that are due; so does tick().
+
+    Call tick() at wake_at().
 
     `rng` picks the Pods to contact: if all speakers of a large cluster contacted the same few, those would be overloaded.
     """
@@ -170,28 +140,48 @@ class JoinState:
         """Whether a round of join attempts is in progress."""
         return bool(self._in_flight) or self._next_batch_at is not None
 
-    def handle(self, event: Event, now: float) -> list[Effect]:
-        """Process a change of the speaker Pods or members, or a finished join attempt; return the actions that are now due."""
-        effects: list[Effect] = []
-        match event:
-            case PodsListed():
-                self._others_may_be_off = event.may_be_off
-                self._listed(event.others, now)
-            case MembersChanged():
-                self._forming = event.forming
-                self._search = event.search
-                effects += self._catch_up(event.names)
-                self._change_members(event.names, now)
-            case JoinEnded():
-                self._in_flight.discard(event.seed)
-                if event.answered:
-                    self._answers += 1
-                    if self._answered_at is None:
-                        self._answered_at = now
-                self._end_round(now)
-            case _:
-                assert_never(event)
+    def pods_listed(self, others: Mapping[IPAddress, NodeName], now: float, *, may_be_off: bool = False) -> list[Effect]:
+        """Set the running speaker Pods other than our own, by address, each with its node.
+
+        Their nodes `may_be_off` if this one has just booted, or if none of them is Ready.
+        """
+        previous = self._others or {}
+        self._others = others
+        self._others_may_be_off = may_be_off
+        if others:
+            self._alone_since = None
+            if self._listed_since is None:
+                self._listed_since = now
+        else:
+            self._listed_since = None
+            if self._alone_since is None:
+                self._alone_since = now
+        if others.keys() - previous.keys():
+            self._next_round_at = now  # A new Pod is contacted at once.
+        return self.tick(now)
+
+    def members_changed(
+        self, names: frozenset[NodeName], now: float, *, forming: bool = False, search: bool = True
+    ) -> list[Effect]:
+        """Set the members, this one included. The cluster is `forming` while none of them announces.
+
+        In a majority, only the speakers that `search` contact Pods that are no members, so that not all call a dead node.
+        """
+        self._forming = forming
+        self._search = search
+        effects = self._catch_up(names)
+        self._change_members(names, now)
         return effects + self.tick(now)
+
+    def join_ended(self, seed: IPAddress, now: float, *, answered: bool) -> list[Effect]:
+        """Record the end of an attempt to join through one Pod."""
+        self._in_flight.discard(seed)
+        if answered:
+            self._answers += 1
+            if self._answered_at is None:
+                self._answered_at = now
+        self._end_round(now)
+        return self.tick(now)
 
     def tick(self, now: float) -> list[Effect]:
         """Return the join attempts that are due, and Released once the speaker may announce."""
@@ -276,20 +266,6 @@ class JoinState:
             self._next_batch_at = None
         if not self._in_flight and self._next_batch_at is None:
             self._next_round_at = now + self._pause_s(now)
-
-    def _listed(self, others: Mapping[IPAddress, NodeName], now: float) -> None:
-        previous = self._others or {}
-        self._others = others
-        if others:
-            self._alone_since = None
-            if self._listed_since is None:
-                self._listed_since = now
-        else:
-            self._listed_since = None
-            if self._alone_since is None:
-                self._alone_since = now
-        if others.keys() - previous.keys():
-            self._next_round_at = now  # A new Pod is contacted at once.
 
     def _catch_up(self, names: frozenset[NodeName]) -> list[Effect]:
         """After a network partition, return a join through the first member that is back, to learn of all others.

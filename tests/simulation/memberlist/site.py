@@ -28,7 +28,7 @@ from memberlist.keyring import metallb_keyring
 from memberlist.members import GONE
 from memberlist.messages import PushPull
 from speaker.gossip import joining
-from speaker.gossip.joining import Join, JoinEnded, JoinState, MembersChanged, PodsListed, Released
+from speaker.gossip.joining import Join, JoinState, Released
 from tests.simulation.memberlist.profiles import configure
 from tests.support.memberlist.network import Link
 from tests.support.memberlist.ring import PORT, Node, Ring
@@ -106,7 +106,7 @@ class Site(Ring):
 
     def _list(self, speaker: Speaker, own: IPAddress) -> None:
         others = {pod: name for pod, name in self.pods.items() if pod != own}
-        self._perform(speaker, speaker.joining.handle(PodsListed(others), self.now))
+        self._perform(speaker, speaker.joining.pods_listed(others, self.now))
         self._look(speaker, speaker.due)
 
     def _look(self, speaker: Speaker, due: float) -> None:
@@ -125,7 +125,7 @@ class Site(Ring):
             names = frozenset(NodeName(record.name) for record in members if record.state not in GONE)
             if len(names) == self.wanted and speaker.complete is None:
                 speaker.complete = self.now
-            self._perform(speaker, speaker.joining.handle(MembersChanged(names), self.now))
+            self._perform(speaker, speaker.joining.members_changed(names, self.now))
 
     def _perform(self, speaker: Speaker, todo: Sequence[joining.Effect]) -> None:
         for effect in todo:
@@ -143,7 +143,7 @@ class Site(Ring):
         seed = speaker.in_progress.pop(dial, None)
         if seed is not None:
             self._tell(speaker)
-            self._perform(speaker, speaker.joining.handle(JoinEnded(seed, answered=answered), self.now))
+            self._perform(speaker, speaker.joining.join_ended(seed, self.now, answered=answered))
 
     # What is counted.
 

@@ -19,7 +19,7 @@ from memberlist.safeguards import CHECKERS, RESTART_LIMIT_S
 from speaker.decide.peer_table import Host
 from speaker.gossip.hosts.host_probe import ROUNDS
 from speaker.gossip.hosts.host_watch import ProbeHost
-from speaker.gossip.joining import Join, JoinEnded, JoinState, MembersChanged, PodsListed
+from speaker.gossip.joining import Join, JoinState
 from tests.simulation.memberlist.voters import Voters
 from tests.support.marks import long
 from tests.support.memberlist.network import Power
@@ -52,13 +52,13 @@ class Switch(Voters):
             self.hosts[name].peers.members.update((other, one) for other, one in members.items() if other != name)
             self._joins[name] = JoinState(random.Random(name))  # noqa: S311
             self._members_changed(node)
-            self._joins[name].handle(PodsListed({ip: other for ip, other in pods.items() if other != name}), 0)
+            self._joins[name].pods_listed({ip: other for ip, other in pods.items() if other != name}, 0)
             self._set_timer(node)
 
     def _members_changed(self, node: Node) -> None:
         names = self.hosts[node.name].peers.names
-        event = MembersChanged(names, search=node.name in heapq.nsmallest(CHECKERS, names))
-        self._dial(node, self._joins[node.name].handle(event, self.now))
+        searches = node.name in heapq.nsmallest(CHECKERS, names)
+        self._dial(node, self._joins[node.name].members_changed(names, self.now, search=searches))
 
     def _dial(self, node: Node, effects: Iterable[object] = ()) -> None:
         state = self._joins[node.name]
@@ -66,8 +66,9 @@ class Switch(Voters):
             for seed in effect.seeds if isinstance(effect, Join) else ():
                 node.joins += 1
                 self.give(node, Dial(node.joins, Endpoint(seed, PORT), effect.limit_s))
-                ended = JoinEnded(seed, answered=False)
-                self.clock.after(effect.limit_s, lambda ended=ended: self._dial(node, state.handle(ended, self.now)))
+                self.clock.after(
+                    effect.limit_s, lambda seed=seed: self._dial(node, state.join_ended(seed, self.now, answered=False))
+                )
         if (at := state.wake_at()) is not None and (f"join {node.name}", at) not in self._timers:
             self._timers.add((f"join {node.name}", at))
             self.clock.at(at, self._dial, node)

@@ -23,10 +23,7 @@ from speaker.gossip.joining import (
     SETTLE_S,
     Effect,
     Join,
-    JoinEnded,
     JoinState,
-    MembersChanged,
-    PodsListed,
     ReleaseCause,
     Released,
 )
@@ -42,20 +39,12 @@ def address(name: str) -> IPAddress:
     return ip_address(f"192.0.2.{ord(name) - ord('a') + 1}")
 
 
-def listed(names: str) -> PodsListed:
-    return PodsListed({address(name): NodeName(name) for name in names.split()})
-
-
-def members(names: str) -> MembersChanged:
-    return MembersChanged(nodes(names))
+def pods(names: str) -> dict[IPAddress, NodeName]:
+    return {address(name): NodeName(name) for name in names.split()}
 
 
 def join(names: str) -> Join:
     return Join(tuple(address(name) for name in names.split()))
-
-
-def ended(name: str, *, answered: bool) -> JoinEnded:
-    return JoinEnded(address(name), answered)
 
 
 def causes(effects: list[Effect]) -> list[ReleaseCause]:
@@ -82,23 +71,23 @@ def test_nothing_is_announced_before_the_pods_are_known() -> None:
 
 
 def test_listed_pods_are_contacted_in_parallel() -> None:
-    assert JoinState(seeded()).handle(listed("b c"), 0.0) == [join("b c")]
+    assert JoinState(seeded()).pods_listed(pods("b c"), 0.0) == [join("b c")]
 
 
 def test_released_when_all_seeds_answer() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b c"), 0.0)
-    machine.handle(members("a b c"), 0.01)
-    assert machine.handle(ended("b", answered=True), 0.01) == []
+    machine.pods_listed(pods("b c"), 0.0)
+    machine.members_changed(nodes("a b c"), 0.01)
+    assert machine.join_ended(address("b"), 0.01, answered=True) == []
     assert "none has been joined" in machine.join_wait
-    assert causes(machine.handle(ended("c", answered=True), 0.02)) == [ReleaseCause.JOINED]
+    assert causes(machine.join_ended(address("c"), 0.02, answered=True)) == [ReleaseCause.JOINED]
     assert machine.join_wait == ""
 
 
 def test_a_dead_pod_does_not_hold_up_a_join_that_succeeded() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b c"), 0.0)
-    machine.handle(ended("b", answered=True), 0.01)
+    machine.pods_listed(pods("b c"), 0.0)
+    machine.join_ended(address("b"), 0.01, answered=True)
     assert [causes(effects) for effects in until(machine, 1.0).values()] == [[ReleaseCause.JOINED]]
     assert machine.join_wait == ""
     assert round(0.01 + SETTLE_S, 3) == 0.06
@@ -106,15 +95,15 @@ def test_a_dead_pod_does_not_hold_up_a_join_that_succeeded() -> None:
 
 def test_failed_attempts_are_repeated_until_one_succeeds() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b"), 0.0)
-    assert machine.handle(ended("b", answered=False), 0.5) == []
+    machine.pods_listed(pods("b"), 0.0)
+    assert machine.join_ended(address("b"), 0.5, answered=False) == []
     assert until(machine, 2.0) == {0.5 + RETRY_S: [join("b")]}
-    assert causes(machine.handle(ended("b", answered=True), 2.0)) == [ReleaseCause.JOINED]
+    assert causes(machine.join_ended(address("b"), 2.0, answered=True)) == [ReleaseCause.JOINED]
 
 
 def test_join_wait_ends_after_15_seconds() -> None:
     machine = JoinState(seeded())
-    assert machine.handle(listed("b"), 5.0) == [join("b")]
+    assert machine.pods_listed(pods("b"), 5.0) == [join("b")]
     happened = until(machine, 60.0)
     assert [(at, causes(effects)) for at, effects in happened.items()] == [
         (5.0 + JOIN_WAIT_MAX_S, [ReleaseCause.NOBODY_ANSWERED])
@@ -126,109 +115,109 @@ def test_join_wait_ends_after_15_seconds() -> None:
 
 def test_join_wait_is_short_if_the_other_nodes_may_be_off() -> None:
     machine = JoinState(seeded())
-    machine.handle(PodsListed(listed("b c").others, may_be_off=True), 5.0)
+    machine.pods_listed(pods("b c"), 5.0, may_be_off=True)
     happened = {at: causes(effects) for at, effects in until(machine, 60.0).items()}
     assert happened == {5.0 + OTHERS_OFF_WAIT_S: [ReleaseCause.OTHERS_OFF]}
 
 
 def test_nodes_that_may_be_off_are_waited_for_once_one_has_joined() -> None:
     machine = JoinState(seeded())
-    machine.handle(PodsListed(listed("b c").others, may_be_off=True), 0.0)
-    machine.handle(MembersChanged(nodes("a b"), forming=True), 0.25)
+    machine.pods_listed(pods("b c"), 0.0, may_be_off=True)
+    machine.members_changed(nodes("a b"), 0.25, forming=True)
     happened = {at: causes(effects) for at, effects in until(machine, 60.0).items()}
     assert happened == {0.25 + ALONE_S: [ReleaseCause.JOINED]}
 
 
 def test_retries_continue_after_timeout() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b"), 0.0)
+    machine.pods_listed(pods("b"), 0.0)
     until(machine, 16.0)
-    machine.handle(ended("b", answered=False), 16.0)
+    machine.join_ended(address("b"), 16.0, answered=False)
     assert until(machine, 17.5) == {16.0 + RETRY_S: [join("b")]}
 
 
 def test_a_lone_speaker_waits_three_seconds() -> None:
     machine = JoinState(seeded())
-    assert machine.handle(listed(""), 1.0) == []
+    assert machine.pods_listed(pods(""), 1.0) == []
     assert "no other speaker Pod" in machine.join_wait
-    assert machine.handle(listed(""), 2.0) == []
+    assert machine.pods_listed(pods(""), 2.0) == []
     assert {at: causes(effects) for at, effects in until(machine, 10.0).items()} == {1.0 + ALONE_S: [ReleaseCause.ALONE]}
     assert machine.wake_at() is None
 
 
 def test_a_pod_that_appears_meanwhile_is_joined_first() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed(""), 0.0)
-    assert machine.handle(listed("b"), 2.0) == [join("b")]
+    machine.pods_listed(pods(""), 0.0)
+    assert machine.pods_listed(pods("b"), 2.0) == [join("b")]
     assert until(machine, 16.9) == {}
-    assert causes(machine.handle(ended("b", answered=True), 16.9)) == [ReleaseCause.JOINED]
+    assert causes(machine.join_ended(address("b"), 16.9, answered=True)) == [ReleaseCause.JOINED]
 
 
 def test_pods_that_vanish_start_the_wait_of_a_lone_speaker() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b"), 0.0)
-    machine.handle(listed(""), 10.0)
-    machine.handle(ended("b", answered=False), 10.5)
+    machine.pods_listed(pods("b"), 0.0)
+    machine.pods_listed(pods(""), 10.0)
+    machine.join_ended(address("b"), 10.5, answered=False)
     assert [(at, causes(effects)) for at, effects in until(machine, 20.0).items()] == [(13.0, [ReleaseCause.ALONE])]
 
 
 def test_inbound_joins_from_all_peers_release() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b"), 0.0)
-    machine.handle(ended("b", answered=False), 0.1)
-    assert causes(machine.handle(members("a b"), 0.5)) == [ReleaseCause.JOINED]
+    machine.pods_listed(pods("b"), 0.0)
+    machine.join_ended(address("b"), 0.1, answered=False)
+    assert causes(machine.members_changed(nodes("a b"), 0.5)) == [ReleaseCause.JOINED]
 
 
 def test_inbound_join_from_one_peer_does_not_release() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b c"), 0.0)
-    assert machine.handle(members("a c"), 0.5) == []
+    machine.pods_listed(pods("b c"), 0.0)
+    assert machine.members_changed(nodes("a c"), 0.5) == []
     assert machine.join_wait
 
 
 def a_joined_machine() -> JoinState:
     machine = JoinState(seeded())
-    machine.handle(listed("b c"), 0.0)
-    machine.handle(members("a b c"), 0.0)
+    machine.pods_listed(pods("b c"), 0.0)
+    machine.members_changed(nodes("a b c"), 0.0)
     for name in "bc":
-        machine.handle(ended(name, answered=True), 0.0)
+        machine.join_ended(address(name), 0.0, answered=True)
     return machine
 
 
 def test_missing_pods_are_retried_every_minute() -> None:
     machine = a_joined_machine()
     assert until(machine, REJOIN_S * 2.5) == {}
-    machine.handle(listed("b c d"), 155.0)
-    machine.handle(ended("d", answered=False), 156.0)
+    machine.pods_listed(pods("b c d"), 155.0)
+    machine.join_ended(address("d"), 156.0, answered=False)
     assert until(machine, 156.0 + REJOIN_S) == {156.0 + REJOIN_S: [join("d")]}
-    machine.handle(ended("d", answered=False), 220.0)
+    machine.join_ended(address("d"), 220.0, answered=False)
     assert until(machine, 285.0) == {220.0 + REJOIN_S: [join("d")]}
 
 
 def test_new_pod_is_contacted_at_once() -> None:
     machine = a_joined_machine()
-    assert machine.handle(listed("b c d"), 10.0) == [join("d")]
+    assert machine.pods_listed(pods("b c d"), 10.0) == [join("d")]
 
 
 def test_deleted_pod_is_not_contacted() -> None:
     machine = a_joined_machine()
-    machine.handle(members("a b"), 10.0)
-    assert machine.handle(listed("b"), 11.0) == []
+    machine.members_changed(nodes("a b"), 10.0)
+    assert machine.pods_listed(pods("b"), 11.0) == []
     assert until(machine, 130.0) == {}
 
 
 def test_no_concurrent_joins_to_one_pod() -> None:
     machine = JoinState(seeded())
-    machine.handle(listed("b"), 0.0)
-    assert machine.handle(listed("b c"), 0.1) == [join("c")]
+    machine.pods_listed(pods("b"), 0.0)
+    assert machine.pods_listed(pods("b c"), 0.1) == [join("c")]
 
 
 def test_lost_member_is_retried_until_it_returns() -> None:
     joining = JoinState(seeded())
-    joining.handle(PodsListed({address("b"): NodeName("b")}), 0.0)
-    joining.handle(MembersChanged(nodes("a b")), 0.1)
-    joining.handle(JoinEnded(address("b"), answered=True), 0.1)
-    assert joining.handle(MembersChanged(nodes("a")), 10.0) == []
+    joining.pods_listed({address("b"): NodeName("b")}, 0.0)
+    joining.members_changed(nodes("a b"), 0.1)
+    joining.join_ended(address("b"), 0.1, answered=True)
+    assert joining.members_changed(nodes("a"), 10.0) == []
     asked, now = [], 10.0
     while now < 20.0:
         at = joining.wake_at()
@@ -238,10 +227,10 @@ def test_lost_member_is_retried_until_it_returns() -> None:
             assert effect == Join((address("b"),), LOST_JOIN_TIMEOUT_S)
             asked.append(now)
             now += LOST_JOIN_TIMEOUT_S
-            joining.handle(JoinEnded(address("b"), answered=False), now)
+            joining.join_ended(address("b"), now, answered=False)
     assert asked[0] == 10.0 + LOST_RETRY_S
     assert len(asked) == math.ceil(10 / (LOST_RETRY_S + LOST_JOIN_TIMEOUT_S))
-    joining.handle(MembersChanged(nodes("a b")), now)
+    joining.members_changed(nodes("a b"), now)
     at = joining.wake_at()
     assert at is not None
     assert joining.tick(at) == []
@@ -251,14 +240,14 @@ def test_lost_member_is_retried_until_it_returns() -> None:
 @pytest.mark.parametrize(("left", "pause_s"), [("a c", REJOIN_S), ("a", LOST_RETRY_S)])
 def test_only_a_majority_backs_off(left: str, pause_s: float) -> None:
     joining = JoinState(seeded())
-    joining.handle(MembersChanged(nodes("a b c")), 0.0)
-    joining.handle(PodsListed({address(name): NodeName(name) for name in "bc"}), 0.0)
-    joining.handle(JoinEnded(address("b"), answered=True), 0.1)
-    joining.handle(MembersChanged(nodes(left)), 10.0)
+    joining.members_changed(nodes("a b c"), 0.0)
+    joining.pods_listed({address(name): NodeName(name) for name in "bc"}, 0.0)
+    joining.join_ended(address("b"), 0.1, answered=True)
+    joining.members_changed(nodes(left), 10.0)
     late = 10.0 + LOST_FOR_S + 1.0
     (join,) = joining.tick(late)
     for seed in join.seeds:
-        joining.handle(JoinEnded(seed, answered=False), late + 3.0)
+        joining.join_ended(seed, late + 3.0, answered=False)
     assert joining.wake_at() == late + 3.0 + pause_s
 
 
@@ -274,7 +263,7 @@ class Site:
         self.released: tuple[float, ReleaseCause] | None = None
 
     def run(self, end: float) -> None:
-        self.take(self.machine.handle(PodsListed(self.pods), 0.0), 0.0)
+        self.take(self.machine.pods_listed(self.pods, 0.0), 0.0)
         while self.released is None:
             at = min((time for time in (self.machine.wake_at(), *self.open.values()) if time is not None), default=end)
             assert at < end, "it never announces"
@@ -282,8 +271,8 @@ class Site:
             for seed in [seed for seed, due in self.open.items() if due <= at]:
                 del self.open[seed]
                 if seed in self.up:
-                    self.machine.handle(MembersChanged(frozenset({NodeName("me"), *(self.pods[up] for up in self.up)})), at)
-                self.take(self.machine.handle(JoinEnded(seed, seed in self.up), at), at)
+                    self.machine.members_changed(frozenset({NodeName("me"), *(self.pods[up] for up in self.up)}), at)
+                self.take(self.machine.join_ended(seed, at, answered=seed in self.up), at)
 
     def take(self, effects: list[Effect], now: float) -> None:
         for effect in effects:
@@ -321,7 +310,7 @@ def test_few_live_pods_among_many_are_found_quickly() -> None:
 
 def test_a_speaker_that_was_alone_asks_the_first_member_that_returns() -> None:
     state = JoinState(seeded())
-    state.handle(members("a b"), 0.0)
-    state.handle(listed("b"), 0.0)
-    state.handle(members("a"), 10.0)
-    assert join("b") in state.handle(members("a b"), 10.1)
+    state.members_changed(nodes("a b"), 0.0)
+    state.pods_listed(pods("b"), 0.0)
+    state.members_changed(nodes("a"), 10.0)
+    assert join("b") in state.members_changed(nodes("a b"), 10.1)
