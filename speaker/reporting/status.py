@@ -54,28 +54,6 @@ def status_fingerprint(view: RawObject) -> object:
     return (view.metadata.labels, view.document.get("status"))
 
 
-class Create(msgspec.Struct, frozen=True):
-    """An API write that creates a ServiceL2Status or ServiceBGPStatus, and then sets its status."""
-
-    status: Mapping[str, Any]
-
-
-class Write(msgspec.Struct, frozen=True):
-    """An API write that updates an existing ServiceL2Status or ServiceBGPStatus."""
-
-    name: str
-    status: Mapping[str, Any]
-
-
-class Delete(msgspec.Struct, frozen=True):
-    """An API write that deletes a ServiceL2Status or ServiceBGPStatus."""
-
-    name: str
-
-
-Action = Create | Write | Delete
-
-
 def desired_status(service: ServiceKey, node: NodeName, announce: Announce | None) -> Mapping[str, Any] | None:
     """Return the status that should exist, or None. It lists no interfaces if the advertisement names none."""
     if announce is None:
@@ -113,23 +91,6 @@ class StatusKind(msgspec.Struct, frozen=True):
 
 L2_STATUS = StatusKind(SERVICE_L2_STATUSES, "l2-", "interfaces", exclusive=True)
 BGP_STATUS = StatusKind(SERVICE_BGP_STATUSES, "bgp-", "peers", exclusive=False)
-
-
-def actions(
-    desired: Mapping[str, Any] | None, present: Sequence[RawObject], list_field: str = L2_STATUS.list_field
-) -> tuple[Action, ...]:
-    """Return the writes after which exactly one object of this node and Service has the desired status, or none exists."""
-    if desired is None:
-        return tuple(Delete(view.metadata.name) for view in present)
-    if not present:
-        return (Create(desired),)
-    kept, *surplus = present
-    todo: list[Action] = [Delete(view.metadata.name) for view in surplus]
-    status = kept.document.get("status") or {}
-    written = {list_field: [], **status}
-    if written != desired:
-        todo.append(Write(kept.metadata.name, desired))
-    return tuple(todo)
 
 
 class StatusReporter:
@@ -335,25 +296,31 @@ class StatusReporter:
         return {service for service in (before, after) if service is not None}
 
     async def _write(self, service: ServiceKey) -> None:
+        """Make the writes after which exactly one object of this node and Service has the desired status, or none exists."""
+        desired = self._desired.get(service)
         present = list(self._present[service].values()) if service in self._present else []
         present.sort(key=lambda view: (view.metadata.creation_timestamp, view.metadata.name))
         # Speakers may not patch labels, so an object with the wrong ones is deleted once a new one exists.
         mislabelled = [view for view in present if _is_kept(view) != (service in self._kept)]
         usable = [view for view in present if view not in mislabelled]
-        writes = list(actions(self._desired.get(service), usable, self.kind.list_field))
-        writes += [Delete(view.metadata.name) for view in mislabelled]
-        for action in writes:
-            match action:
-                case Create():
-                    owner = await self._pod.reference()
-                    owners = [] if owner is None else [owner]
-                    await run_shielded(self._create(service, action.status, owners))
-                case Write():
-                    await self._write_status(action.name, action.status)
-                case Delete():
-                    await self._delete(action.name)
+        surplus = usable if desired is None else usable[1:]
+        for view in surplus:
+            await self._delete(view.metadata.name)
+        if desired is not None and usable:
+            await self._update(usable[0], desired)
+        elif desired is not None:
+            owner = await self._pod.reference()
+            await run_shielded(self._create(service, desired, owner))
+        for view in mislabelled:
+            await self._delete(view.metadata.name)
 
-    async def _create(self, service: ServiceKey, status: Mapping[str, Any], owners: Sequence[Mapping[str, Any]]) -> None:
+    async def _update(self, view: RawObject, desired: Mapping[str, Any]) -> None:
+        status = view.document.get("status") or {}
+        written = {self.kind.list_field: [], **status}
+        if written != desired:
+            await self._write_status(view.metadata.name, desired)
+
+    async def _create(self, service: ServiceKey, status: Mapping[str, Any], owner: Mapping[str, Any] | None) -> None:
         """Create an object, then write its status: the API server ignores a status in a create."""
         namespace, _, name = service.partition("/")
         metadata: dict[str, Any] = {
@@ -363,8 +330,8 @@ class StatusReporter:
         }
         if service in self._kept:
             metadata["labels"][MAINTENANCE] = "kept"
-        if owners:
-            metadata["ownerReferences"] = owners
+        if owner is not None:
+            metadata["ownerReferences"] = [owner]
         body = {
             "apiVersion": self.kind.resource.api_version,
             "kind": self.kind.resource.kind,

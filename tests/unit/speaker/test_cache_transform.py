@@ -8,7 +8,7 @@ from metallb_py.kube import resources
 from speaker.inputs import cache_transform
 from speaker.inputs.observe import node_of, service_of
 from speaker.inputs.stores import node_fingerprint, service_fingerprint, service_of_status
-from speaker.reporting.status import L2_STATUS, Write, actions, status_fingerprint
+from speaker.reporting.status import status_fingerprint
 
 OURS = {
     "metallb.io/allow-shared-ip": "key",
@@ -113,9 +113,7 @@ def test_trimmed_status_is_equivalent():
     status, ours = both(resources.SERVICE_L2_STATUSES, cache_transform.SERVICE_L2_STATUSES, STATUS)
     assert status_fingerprint(ours) == status_fingerprint(status)
     assert service_of_status(ours) == "default/web"
-    assert not actions(STATUS["status"], [ours])
-    other = STATUS["status"] | {"node": "b"}
-    assert actions(other, [ours], L2_STATUS.list_field) == (Write("l2-x", other),)
+    assert (ours.metadata.name, ours.document["status"]) == ("l2-x", STATUS["status"])
 
 
 def test_missing_fields_stay_missing():

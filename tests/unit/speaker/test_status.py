@@ -26,7 +26,7 @@ from speaker.decide.plan import Announce, Decision
 from speaker.decide.reason import Reason
 from speaker.inputs.stores import service_fingerprint, service_of_status
 from speaker.reporting.metrics import Metrics
-from speaker.reporting.status import Create, Delete, StatusReporter, Write, actions, desired_status, status_fingerprint
+from speaker.reporting.status import StatusReporter, desired_status, status_fingerprint
 from tests.support.patience import PATIENCE_S
 from tests.support.speaker_cluster import NAMESPACE, Cluster, a_cluster
 from tests.support.wires import Lines
@@ -57,17 +57,6 @@ def test_the_status_lists_interfaces_only_where_the_advertisement_names_some() -
     assert desired_status(WEB, NodeName("a"), None) is None
     assert desired_status(WEB, NodeName("a"), announcing("eth0").announce) == STATUS
     assert desired_status(WEB, NodeName("a"), announcing("eth0", every=True).announce) == STATUS | {"interfaces": []}
-
-
-def test_only_differences_are_written() -> None:
-    assert actions(STATUS, []) == (Create(STATUS),)
-    assert actions(STATUS, [present("l2-x", STATUS)]) == ()
-    assert actions(STATUS, [present("l2-x", None)]) == (Write("l2-x", STATUS),)
-    assert actions(STATUS, [present("l2-x", STATUS), present("l2-y", STATUS)]) == (Delete("l2-y"),)
-    assert actions(None, [present("l2-x", STATUS)]) == (Delete("l2-x"),)
-    assert actions(None, []) == ()
-    bare = {key: value for key, value in STATUS.items() if key != "interfaces"}
-    assert actions(STATUS | {"interfaces": []}, [present("l2-x", bare)]) == (), "an empty list may be left out by the server"
 
 
 def test_unlabelled_status_has_no_service() -> None:
@@ -256,6 +245,21 @@ async def test_an_object_of_an_earlier_run_is_adopted_without_a_write(cluster: C
         await node.idle()
         (same,) = await cluster.statuses()
         assert same.metadata.resource_version == old.metadata.resource_version
+
+
+async def test_of_two_objects_one_stays_and_its_missing_list_counts_as_empty(cluster: Cluster) -> None:
+    bare = {key: value for key, value in STATUS.items() if key != "interfaces"}
+    async with reporting(cluster, "a") as (node,):
+        await node.reporter._create(WEB, bare, None)
+        await node.reporter._create(WEB, bare, None)
+        await until(lambda: len(node.own.snapshot()) == 2, "both are listed")
+        versions = {view.version for view in await cluster.statuses()}
+        node.reporter.changed(WEB, None, announcing("eth0", every=True))
+        node.reporter.plan_complete()
+        await until(lambda: len(node.own.snapshot()) == 1, "one is deleted")
+        await node.idle()
+        (same,) = await cluster.statuses()
+        assert same.version in versions
 
 
 async def test_deleted_status_is_recreated(cluster: Cluster) -> None:
