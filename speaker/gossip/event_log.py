@@ -1,44 +1,32 @@
-"""Maps memberlist events to log lines, from which a failover's timeline can be rebuilt. membership.py writes them."""
+"""Writes memberlist's events to the log, from which a failover's timeline can be rebuilt."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
-import msgspec
-
 from memberlist import effects
 from memberlist.effects import MemberEvent
+from metallb_py.telemetry.log_protocol import Logger
 
 
-class LogLine(msgspec.Struct, frozen=True):
-    """A log event name and its fields."""
-
-    event: str
-    fields: Mapping[str, object]
-    is_warning: bool = False
-
-
-def log_line(event: MemberEvent) -> LogLine | None:
-    """Return the log line for an event; None if it is not logged."""
+def log_event(event: MemberEvent, log: Logger) -> None:
+    """Log an event, if it is of a kind that operators need."""
     match event:
         case effects.Joined(member=member):
-            return LogLine("member_joined", {"node": member.name, "address": str(member.address)})
+            log.info("member_joined", node=member.name, address=str(member.address))
         case effects.Suspected(member=member, by=by):
-            return LogLine("member_suspected", {"node": member.name, "by": by})
+            log.info("member_suspected", node=member.name, by=by)
         case effects.Refuted(member=member):
-            return LogLine("member_refuted", {"node": member.name})
-        case effects.Left(member=member, cause=cause, by=by):
-            gone = "member_dead" if cause is effects.Cause.FAILED else "member_left"
-            return LogLine(gone, {"node": member.name, "by": by})
+            log.info("member_refuted", node=member.name)
+        case effects.Left(member=member, cause=effects.Cause.FAILED, by=by):
+            log.info("member_dead", node=member.name, by=by)
+        case effects.Left(member=member, by=by):
+            log.info("member_left", node=member.name, by=by)
         case effects.Conflicted(member=member, claimed=claimed):
-            return LogLine("member_name_claimed_twice", {"node": member.name, "also_at": str(claimed)}, is_warning=True)
+            log.warning("member_name_claimed_twice", node=member.name, also_at=str(claimed))
         case effects.Rejected(source=source, reason=reason):
-            return LogLine("gossip_rejected", {"source": str(source), "reason": reason}, is_warning=True)
+            log.warning("gossip_rejected", source=str(source), reason=reason)
         case effects.ProfileChanged(profile=profile, configured=configured, reason=reason):
-            return LogLine("gossip_profile_changed", {"profile": profile, "configured": configured, "reason": reason})
+            log.info("gossip_profile_changed", profile=profile, configured=configured, reason=reason)
         case effects.Isolated(lost=lost, of=of):
-            return LogLine("gossip_isolated", {"lost": lost, "of": of}, is_warning=True)
+            log.warning("gossip_isolated", lost=lost, of=of)
         case effects.IsolationEnded():
-            return LogLine("gossip_isolation_ended", {})
-        case _:
-            return None
+            log.info("gossip_isolation_ended")

@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-import msgspec
-
 from config.model import IPAddress
 from metallb_py.status.layer2 import Takeover
 
@@ -23,14 +21,6 @@ TAKEOVER_MAX_S: Final = 60.0
 """A takeover that takes longer was abandoned: the IP went to another node, or its Service was deleted."""
 
 
-class Outage(msgspec.Struct, frozen=True):
-    """An IP that moved at `announced_at` (Unix time) after `lasted_s` without an answer."""
-
-    address: IPAddress
-    announced_at: float
-    lasted_s: float
-
-
 class Outages:
     """The most recent moves of IPs to and from this node."""
 
@@ -38,7 +28,7 @@ class Outages:
         self._deaths: list[tuple[float, float]] = []
         """For each dead node, when it was declared dead and when it stopped responding; sorted."""
         self._silent_since: dict[IPAddress, float] = {}
-        self._ended: deque[Outage] = deque(maxlen=HISTORY_MAX)
+        self._ended: deque[Takeover] = deque(maxlen=HISTORY_MAX)
 
     def died(self, now: float, suspected_s: float) -> None:
         """Record that a node was declared dead, `suspected_s` after it was first suspected."""
@@ -61,19 +51,13 @@ class Outages:
         """Record the first announcement of an IP."""
         since = self._silent_since.pop(address, None)
         if since is not None and now - since < TAKEOVER_MAX_S:
-            self._ended.append(Outage(address, wall_clock, now - since))
+            outage_s = round(now - since, 3)
+            self._ended.append(Takeover(address=str(address), announced_at=round(wall_clock, 3), outage_s=outage_s))
 
     def handed_over(self, address: IPAddress, wall_clock: float) -> None:
         """Record that the next node announced an IP while this one still answered for it."""
-        self._ended.append(Outage(address, wall_clock, 0.0))
+        self._ended.append(Takeover(address=str(address), announced_at=round(wall_clock, 3), outage_s=0.0))
 
     def report(self) -> Sequence[Takeover]:
         """Return the moves for /status, oldest first."""
-        return [
-            Takeover(
-                address=str(outage.address),
-                announced_at=round(outage.announced_at, 3),
-                outage_s=round(outage.lasted_s, 3),
-            )
-            for outage in self._ended
-        ]
+        return list(self._ended)
