@@ -18,11 +18,7 @@ def notification(effect: SessionChanged | Forget) -> StateChanged | SessionEnded
     name = PathName.of(effect.path)
     if isinstance(effect, Forget):
         return SessionEnded(name)
-    return _changed(name, effect)
-
-
-def _changed(name: PathName, report: SessionChanged) -> StateChanged:
-    change = report.change
+    change = effect.change
     return StateChanged(
         path=name,
         state=_state_name(change.state),

@@ -7,7 +7,7 @@ serve the most sharers advertise the IP.
 For example, `web` has Pods on nodes A and B, and `dns` on B and C. Only B advertises their IP.
 B is the "best" node of their Group, which is all the Services that shared IPs link together.
 
-The choice is made once for the group, and is a GroupChoice. But the other modules here decide one Service at a time. So
+The choice is made once for the group. But the other modules here decide one Service at a time. So
 with_shared_endpoints() gives them the Service as its group sees it, in which these fields differ:
 
     ready_nodes, policy     during `lbctl handover`, the Pods of both Services count
@@ -19,7 +19,6 @@ with_shared_endpoints() gives them the Service as its group sees it, in which th
 from __future__ import annotations
 
 from functools import partial
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -32,15 +31,6 @@ from speaker.decide.transfer import with_transfer_endpoints
 from speaker.decide.world import NO_NODES, Cluster, Service, World
 
 
-class GroupChoice(NamedTuple):
-    """The nodes that advertise a group's shared IPs, and those of them that should withdraw early."""
-
-    best: frozenset[NodeName]
-    """The nodes that advertise them; empty if no node qualifies."""
-    leaving: frozenset[NodeName]
-    """Those of them on which the Pods of any sharer terminate. The sharers have one route, so it is withdrawn early there."""
-
-
 def with_shared_endpoints(service: Service, world: World) -> Service:
     """Return the Service with its nodes restricted to those that suit all Services on its IPs.
 
@@ -50,39 +40,28 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
     service = maintenance.with_keepers(service, world, _keepers)
     if not _needs_choice(service, world):
         return service
-    choice = _choose(sharing.linked_group(service, world), world, keepers=service.kept_by)
-    return _limited_by(choice, service)
+
+    # nodes_by_rule() just calls the given function, and caches its result for the group.
+    group = sharing.linked_group(service, world)
+    best = service.kept_by  # Keepers exist only if they serve the group better than all other nodes.
+    if not best:
+        best = sharing.nodes_by_rule(group, world, _best_nodes)
+    nodes_without_sharers = NO_NODES
+    if best:  # If no node qualifies, none is left out.
+        nodes_without_sharers = frozenset(service.ready_nodes) - best
+    return replace(
+        service,
+        nodes_without_sharers=nodes_without_sharers,
+        # The sharers have one route, so it is withdrawn early where the Pods of any of them terminate.
+        terminating_nodes=best & sharing.nodes_by_rule(group, world, _leaving_nodes),
+        # That has applied each sharer's opt-out. Applied again, it would also hide the Pods of the others.
+        announce_while_terminating=False,
+    )
 
 
 def _needs_choice(service: Service, world: World) -> bool:
     """Return whether a Service shares its IPs with others whose Pods may be on other nodes."""
     return service.different_pods and sharing.is_shared(service, world)
-
-
-def _choose(group: Group, world: World, keepers: frozenset[NodeName]) -> GroupChoice:
-    """Choose the nodes that advertise a group's IPs, and those of them that should withdraw early.
-
-    nodes_by_rule() just calls the given function, and caches its result for the group.
-    """
-    best = keepers  # They exist only if they serve the group better than all other nodes.
-    if not best:
-        best = sharing.nodes_by_rule(group, world, _best_nodes)
-    leaving = sharing.nodes_by_rule(group, world, _leaving_nodes)
-    return GroupChoice(best, best & leaving)
-
-
-def _limited_by(choice: GroupChoice, service: Service) -> Service:
-    """Return a copy of a Service that is restricted to the nodes chosen for its group."""
-    nodes_without_sharers = NO_NODES
-    if choice.best:  # If no node qualifies, none is left out.
-        nodes_without_sharers = frozenset(service.ready_nodes) - choice.best
-    return replace(
-        service,
-        nodes_without_sharers=nodes_without_sharers,
-        terminating_nodes=choice.leaving,
-        # The choice has applied each sharer's opt-out. Applied again, it would also hide the Pods of the others.
-        announce_while_terminating=False,
-    )
 
 
 def better_crashed_node(service: Service, world: World) -> NodeName | None:

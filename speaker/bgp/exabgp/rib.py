@@ -277,7 +277,7 @@ class ExaBgpSessions:
         if isinstance(message, api.Ack):
             effects = self._acknowledged(done=message.done, now=now)
             return effects + self._issue_commands()
-        if isinstance(message, api.Refresh | api.Text | api.Other | api.Unreadable):
+        if isinstance(message, api.Text | api.Other | api.Unreadable):
             return []
         state = self._state_for(message.key)
         if state is None:

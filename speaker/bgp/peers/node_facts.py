@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
-from ipaddress import ip_address
 from types import MappingProxyType
 
-from config.model import InterfaceAddress, InterfaceName, IPAddress, NodeName
+from config.model import InterfaceAddress, InterfaceName, NodeName
 from metallb_py.kube import objects
 from metallb_py.kube.objects import ObjectKey
 from metallb_py.kube.store import Store
 from speaker.bgp.peers.model import NodeFacts
 from speaker.inputs.secret_cache import SecretView
+from speaker.inputs.stores import internal_ips
 
 
 def collect(
@@ -39,19 +38,10 @@ def collect(
         links=links,
         deprecated=deprecated,
         vrfs=vrfs,
-        node_addresses=() if node is None else _internal_ips(node),
+        node_addresses=tuple(internal_ips(nodes, me)),
         secrets=_passwords(secrets),
         can_bind_to_device=can_bind_to_device,
     )
-
-
-def _internal_ips(node: objects.Node) -> tuple[IPAddress, ...]:
-    ips = []
-    for entry in node.status.addresses or ():
-        if entry.type == "InternalIP":
-            with contextlib.suppress(ValueError):
-                ips.append(ip_address(entry.address))
-    return tuple(ips)
 
 
 def _passwords(secrets: Store[SecretView]) -> dict[str, bytes]:

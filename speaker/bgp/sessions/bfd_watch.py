@@ -12,9 +12,9 @@ watches. The notifications of the BFD process drive two separate jobs:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from config.model import PeerName
 from metallb_py.kernel.timer import Timer
@@ -23,6 +23,7 @@ from metallb_py.telemetry.log_protocol import Logger
 from speaker.bfd.child import BfdProcess
 from speaker.bfd.hub import MULTIHOP_PORT, SINGLE_HOP_PORT
 from speaker.bfd.messages import Notification, PathName, SendFailed, SessionStatus, StateChanged, Status
+from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.model import Neighbor, NeighborKey
 from speaker.bgp.peers.neighbors import Peering
 from speaker.bgp.sessions.bfd_gate import PROBE_INTERVAL_S, BfdGate
@@ -32,14 +33,6 @@ from speaker.processes.child import Programs
 
 ROUTER_NOTICES_S: Final = 0.3
 """How long a busy router may need to notice that a BGP connection has closed."""
-
-
-class BgpSessions(Protocol):
-    """The interface by which BFD keeps BGP sessions down. ExaBGP's supervisor implements it."""
-
-    def block(self, keys: Collection[NeighborKey]) -> None:
-        """Set the BGP sessions to keep down; all others may connect."""
-        ...
 
 
 class WatchedPath(NamedTuple):
@@ -55,7 +48,7 @@ class PathWatch:
     def __init__(
         self,
         log: Logger,
-        bgp: BgpSessions,
+        bgp: Supervisor,
         spawner: Programs,
         on_down: Callable[[PeerName, str], None] = lambda *_: None,
         connect: Connect = connect_by_tcp,

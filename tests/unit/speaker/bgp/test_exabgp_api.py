@@ -34,7 +34,7 @@ OPEN = (
         (event_line("state", '"state": "connected"'), api.Other()),
         (event_line("negotiated", AGREED), api.Negotiated(KEY, frozenset(Family), 9)),
         (event_line("open", OPEN), api.PeerOpen(KEY, 4200000001, "198.51.100.1", 240, 120)),
-        (event_line("refresh", '"route-refresh": {"afi": "ipv4"}'), api.Refresh(KEY)),
+        (event_line("refresh", '"route-refresh": {"afi": "ipv4"}'), api.Other()),
         (f'{HEAD}"type": "notification", "notification": "shutdown" }}', api.Other()),
         (event_line("keepalive", '"direction": "receive"'), api.Other()),
     ],
