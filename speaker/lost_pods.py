@@ -209,8 +209,7 @@ class PodSelection:
         match = election.match_advertisements(service, cluster)
         if isinstance(match, election.Ineligible):
             return ""
-        selected = election.cluster_index(cluster).selected_nodes
-        names = [advertisement.name for advertisement in match.advertisements if self._node in selected[advertisement.name]]
+        names = [advertisement.name for advertisement in election.selecting_node(match.advertisements, self._node, cluster)]
         if not names:
             return ""
         # A node without an interface has left the IP to another already, even if that one lacks Pods of its other Services.

@@ -206,6 +206,12 @@ def pool_for(service: Service, cluster: Cluster) -> PoolName | Ineligible:
     return Ineligible(Reason.ADDRESS_IN_NO_POOL, f"no IPAddressPool contains {addresses}")
 
 
+def selecting_node(advertisements: Iterable[L2Advertisement], node: NodeName, cluster: Cluster) -> list[L2Advertisement]:
+    """Return those of the advertisements whose nodeSelectors match a node."""
+    selected_nodes = cluster_index(cluster).selected_nodes
+    return [advertisement for advertisement in advertisements if node in selected_nodes[advertisement.name]]
+
+
 def valid_addresses(service: Service, cluster: Cluster) -> tuple[IPAddress, ...]:
     """Return a Service's IPs that are still in its pool. An edit of the pool may have removed one of a dual-stack pair."""
     if len(service.addresses) == 1 or service.allocated_from not in cluster.config.pools:
@@ -272,27 +278,22 @@ def _eligibility(match: Match, service: Service, node: NodeName, cluster: Cluste
     for advertisement in match.advertisements:
         if node in index.selected_nodes[advertisement.name]:
             return check_service(service, node, match.node_ips)
-    return check_service(service, node, match.node_ips, is_selected=False, advertisements=match.advertisements)
+    return check_service(service, node, match.node_ips, not_selected_by=match.advertisements)
 
 
 def check_service(
-    service: Service,
-    node: NodeName,
-    node_by_ip: Mapping[IPAddress, NodeName],
-    *,
-    is_selected: bool = True,
-    advertisements: Sequence[L2Advertisement] = (),
+    service: Service, node: NodeName, node_by_ip: Mapping[IPAddress, NodeName], not_selected_by: Sequence[L2Advertisement] = ()
 ) -> Verdict:
     """Apply the rules that depend on the Service to a node. check_node() has those that do not.
 
-    `node_by_ip` is the result of node_ips(). `is_selected` says whether one of the Service's
-    advertisements selects the node. If none does, the rejection names the `advertisements`.
+    `node_by_ip` is the result of node_ips(). `not_selected_by` has the Service's advertisements if none selects the node.
     """
     # With the policy Cluster, a node needs no endpoint of its own.
     serving = service.ready_nodes if service.policy is TrafficPolicy.LOCAL else None
+    is_selected = not not_selected_by
     obstacle = service_obstacle(node, selected=is_selected, node_ips=node_by_ip, serving=serving)
     if obstacle is Obstacle.NOT_SELECTED:
-        names = ", ".join(advertisement.name for advertisement in advertisements)
+        names = ", ".join(advertisement.name for advertisement in not_selected_by)
         return Ineligible(Reason.NO_MATCHING_ADVERTISEMENT, f"the nodeSelectors of {names} do not match {node}")
     if obstacle is Obstacle.ADDRESS_OF_NODE:
         address = next(ip for ip, owner in node_by_ip.items() if owner != node)

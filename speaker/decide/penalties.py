@@ -75,16 +75,13 @@ def explain(services: Iterable[Service], world: World, node: NodeName) -> str:
 
 def _findings(services: Iterable[Service], world: World) -> Iterator[tuple[NodeName, IPAddress, Penalty, object]]:
     cluster = world.cluster
-    selected_nodes = election.cluster_index(cluster).selected_nodes
     for sharer in services:
         match = election.match_advertisements(sharer, cluster)
         if isinstance(match, Ineligible):
             continue
         for address in sharer.addresses:
             for node in _faulty(cluster):
-                names = [
-                    advertisement.name for advertisement in match.advertisements if node in selected_nodes[advertisement.name]
-                ]
+                names = [advertisement.name for advertisement in election.selecting_node(match.advertisements, node, cluster)]
                 for fault in cluster.health[node].faults_for(address, names):
                     yield node, address, fault.penalty, fault
             cause = f"it has no address in the subnet of {address}"

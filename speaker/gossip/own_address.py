@@ -37,7 +37,7 @@ def own_address(
 
     def problem(address: IPAddress) -> str:
         own_links = [link for link in links if has_address(link, address)]
-        if address.is_loopback or _any_is_live(own_links):
+        if address.is_loopback or any(link.is_live for link in own_links):
             return ""
         if own_links:
             return f"its address {address} is on {own_links[0].name}, which has no carrier"
@@ -50,9 +50,5 @@ def own_address(
     chosen = configured
     if node_has_another and problem(configured):
         chosen = listed[0]
-    clients_may_reach_node = _any_is_live(world.links)
+    clients_may_reach_node = any(link.is_live for link in world.links)
     return OwnAddress(chosen, problem(chosen) if clients_may_reach_node else "")
-
-
-def _any_is_live(links: Sequence[Link]) -> bool:
-    return any(link.up and link.carrier for link in links)

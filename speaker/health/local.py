@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from config.model import InterfaceAddress, InterfaceName
 from config.networks import Network
-from speaker.decide import election, interfaces
+from speaker.decide import interfaces
 from speaker.decide.health import ADDRESSES_MAX, OFF_LINK, Check, Fault
 from speaker.decide.penalties import has_pool
 from speaker.decide.world import Link, World
+from speaker.layer2.vlans import own_advertisements
 
 _DOCKER: Final = re.compile(r"br-[0-9a-f]{12}|docker.*")
 """Docker's bridges lead to no client, have carrier only while a container runs, and take their subnets from private ranges."""
@@ -25,11 +26,6 @@ def _uplinks(world: World) -> list[Link]:
 
 def _usable_uplinks(world: World) -> list[Link]:
     return [link for link in _uplinks(world) if interfaces.unusable_reason(link) is None]
-
-
-def is_live(link: Link) -> bool:
-    """Return whether an interface is up and has carrier."""
-    return link.up and link.carrier
 
 
 def own_addresses(
@@ -88,7 +84,7 @@ class LocalChecks:
         links = _uplinks(world)
         for link in links:
             subnets[link.name] = frozenset(link.subnets)
-            if is_live(link):
+            if link.is_live:
                 # A second interface in a subnet is no substitute while the kernel routes the replies through the dead one.
                 live_subnets.update(subnet for subnet in link.subnets if subnet not in link.routed_elsewhere)
             else:
@@ -109,14 +105,11 @@ class LocalChecks:
 
 def _unusable_advertisements(world: World) -> Iterator[Fault]:
     config = world.cluster.config
-    selected_nodes = election.cluster_index(world.cluster).selected_nodes
-    for advertisement in config.l2_advertisements:
-        if world.me not in selected_nodes[advertisement.name]:
-            continue
+    for advertisement in own_advertisements(world):
         names = advertisement.interfaces or None
         links = world.links if advertisement.interfaces else _uplinks(world)
-        live = [link for link in links if is_live(link)]
-        repaired = [replace(link, up=True, carrier=True) for link in links if not is_live(link)]
+        live = [link for link in links if link.is_live]
+        repaired = [replace(link, up=True, carrier=True) for link in links if not link.is_live]
         pools = [config.pools[name] for name in advertisement.pools & config.pools.keys()]
         versions = {span.first.version for pool in pools for span in pool.ranges}
         for version in versions:

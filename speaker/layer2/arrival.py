@@ -21,9 +21,7 @@ def announcing_links(pool: Pool | None, world: World) -> list[Link]:
     """Return the interfaces on which this node would announce a pool's IPs."""
     index = election.cluster_index(world.cluster)
     pool_advertisements = () if pool is None else index.advertisements.get(pool.name, ())
-    own_advertisements = [
-        advertisement for advertisement in pool_advertisements if world.me in index.selected_nodes[advertisement.name]
-    ]
+    own_advertisements = election.selecting_node(pool_advertisements, world.me, world.cluster)
     # If no advertisement selects this node, assume the interfaces that the other nodes use.
     advertisements = own_advertisements or pool_advertisements
 

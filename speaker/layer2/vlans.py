@@ -12,12 +12,7 @@ from speaker.layer2 import arrival
 
 def own_advertisements(world: World) -> list[L2Advertisement]:
     """Return the L2Advertisements that select this node."""
-    selected_nodes = election.cluster_index(world.cluster).selected_nodes
-    return [
-        advertisement
-        for advertisement in world.cluster.config.l2_advertisements
-        if world.me in selected_nodes[advertisement.name]
-    ]
+    return election.selecting_node(world.cluster.config.l2_advertisements, world.me, world.cluster)
 
 
 def ranges_of(advertisement: L2Advertisement, version: int, world: World) -> Iterator[AddressRange]:

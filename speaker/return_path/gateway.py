@@ -145,6 +145,4 @@ async def _is_set_by_user(entry: Neighbor) -> bool:
 
 def _is_unnumbered(path: ReturnPath) -> bool:
     """Return whether the node lacks an IPv4 address in the gateway's subnet."""
-    if path.gateway.version != 4:
-        return False
-    return not any(path.gateway in subnet for subnet in path.link.subnets)
+    return path.gateway.version == 4 and not path.link.has_neighbor(path.gateway)

@@ -63,8 +63,7 @@ class ReturnPathKernel:
         unrouted = {version for version in versions if await self._routing.look_up(FOREIGN[version]) is None}
 
         def is_filtered(link: Link) -> bool:
-            has_ipv4_address = any(subnet.version == 4 for subnet in link.subnets)
-            passes_loose_check = 4 not in unrouted and has_ipv4_address
+            passes_loose_check = 4 not in unrouted and bool(link.subnets_of(4))
             harmless_modes = {0, 2} if passes_loose_check else {0}  # 0 is off, and 2 is loose.
             return rp_filter(link.name, self._read_sysctl) not in harmless_modes
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from config.model import AddressRange, InterfaceAddress, IPAddress, L2Advertisement
 from config.networks import Network
-from speaker.decide import election
 from speaker.decide.world import Link, World
 from speaker.layer2.vlans import expected_links, own_advertisements, ranges_of
 
@@ -44,11 +43,10 @@ def paths(world: World, before: Collection[ReturnPath] = ()) -> list[ReturnPath]
 
     A path in `before` stays when its L2Advertisement stops selecting the node, because connections may still drain here.
     """
-    selected_nodes = election.cluster_index(world.cluster).selected_nodes
     advertisements = world.cluster.config.l2_advertisements
     names_before = {name for path in before for name in path.advertisements}
     selecting = own_advertisements(world)
-    not_selecting = [advertisement for advertisement in advertisements if world.me not in selected_nodes[advertisement.name]]
+    not_selecting = [advertisement for advertisement in advertisements if advertisement not in selecting]
     draining = [advertisement for advertisement in not_selecting if advertisement.name in names_before]
     by_next_hop: dict[tuple[Link, IPAddress], ReturnPath] = {}
     for advertisement in selecting + draining:  # In this order, because the numbers may run out.
@@ -86,12 +84,8 @@ def _links(
     # A link-local gateway says nothing about its VLAN, but the pool does.
     address_in_vlan = ranges[0].first if gateway.ip.is_link_local else gateway.ip
     links = expected_links(advertisement, address_in_vlan, world)
-    unnumbered = [link for link in links if not _subnets_of(link, gateway.version)]
+    unnumbered = [link for link in links if not link.subnets_of(gateway.version)]
     return unnumbered or list(links)
-
-
-def _subnets_of(link: Link, version: int) -> tuple[Network, ...]:
-    return tuple(subnet for subnet in link.subnets if subnet.version == version)
 
 
 def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[ReturnPath]) -> ReturnPath | None:
@@ -100,7 +94,7 @@ def _new_path(link: Link, gateway: InterfaceAddress, existing: Collection[Return
     number = _free_number(link, taken)
     if number is None:
         return None
-    subnets = _subnets_of(link, gateway.version)
+    subnets = tuple(link.subnets_of(gateway.version))
     if not any(gateway.ip in subnet for subnet in subnets):
         subnets += (gateway.network,)
     return ReturnPath(link, gateway.ip, subnets, number)

@@ -20,7 +20,6 @@ from speaker.health.link.impairments import Impairment, ImpairmentKind
 from speaker.health.link.own_link import OwnLink
 from speaker.health.link.ping_loss import PingLoss
 from speaker.health.link.router_requests import RouterRequests
-from speaker.health.local import is_live
 from speaker.health.reports.exchange import HealthExchange
 from speaker.health.reports.messages import LinkQuery, LinkReport
 from speaker.health.tally import Loss
@@ -82,7 +81,7 @@ class Reliability:
         """Update the routers to probe and the carrier state from a snapshot. `own` has this node's address in each subnet."""
         networks = routers.client_networks(world, own)
         self.requests.routers = routers.choose(networks)
-        dead_links = {link.name for link in world.links if not is_live(link)}
+        dead_links = {link.name for link in world.links if not link.is_live}
         if self._memberlist_link not in dead_links:  # An interface may lose its addresses with its carrier.
             address = self._membership.address
             with_address = (link.name for own_address, link in own.items() if address in own_address.network)

@@ -133,7 +133,7 @@ async def _tables_for_replies(links: tuple[Link, ...], address: IPAddress, host:
     """
     vlan_networks = [ip_network(address)]
     for link in links:
-        vlan_networks += [subnet for subnet in link.subnets if subnet.version == address.version]
+        vlan_networks += link.subnets_of(address.version)
     tables: set[int] = set()
     async for rule in host.routing.rules():
         if rule.version != address.version or rule.action != Action.LOOKUP:

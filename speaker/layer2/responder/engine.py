@@ -346,7 +346,7 @@ class ResponderEngine:
         if effect.round or effect.kind in REPLY_KINDS:
             return False
         links = (self._links[name] for name in self.owned().get(effect.address, ()) if name in self._links)
-        inside = [link.name for link in links if link.carrier and any(effect.address in subnet for subnet in link.subnets)]
+        inside = [link.name for link in links if link.carrier and link.has_neighbor(effect.address)]
         return bool(inside) and effect.interface not in inside
 
     def _apply_effects(self, effects: Iterable[Effect], *, unicast: bool = False, may_defer: bool = True) -> None:

@@ -172,7 +172,7 @@ def is_unicast(message: Message) -> bool:
 
 def preference(link: Link, address: IPAddress) -> tuple[int, ...]:
     """Rank an interface: strict rp_filter needs the route back to the client on it, loose rp_filter any IPv4 address."""
-    subnets = [subnet for subnet in link.subnets if subnet.version == address.version]
+    subnets = link.subnets_of(address.version)
     routed = [subnet for subnet in subnets if subnet not in link.routed_elsewhere]
     return (
         address.version == 4 or link.link_local is not None,
