@@ -49,5 +49,5 @@ class Follower:
         `all_decided` says that no Service waits for its decision.
         """
 
-    def after_announcing(self, changes: Sequence[Change]) -> None:
-        """Called with the changed election results, after this node has started or stopped announcing their IPs."""
+    def after_announcing(self) -> None:
+        """Called after this node has started or stopped announcing the IPs of a batch."""

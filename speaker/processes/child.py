@@ -156,7 +156,9 @@ class Child:
     ) -> Pipes:
         """Receive from ExaBGP's API helper its pipes, and a socket that closes when the helper exits."""
         async with asyncio.timeout(timeout_s):
-            read_fd, write_fd, helper_fd = await self.received_fds()
+            await self._fds_received.wait()  # wait_for_exit() finds them in the child's standard error.
+        read_fd, write_fd, helper_fd = self._fds
+        self._fds = []
         helper = opened.enter_context(socket.socket(fileno=helper_fd))
         with contextlib.suppress(OSError):  # The kernel may refuse. The default size works too, with less headroom.
             fcntl.fcntl(read_fd, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
@@ -186,12 +188,6 @@ class Child:
             raise LostError(f"killed by {signal.Signals(-status).name}")
         how = STARTER_EXITED if status is None else f"exited with status {status}"
         raise LostError(how + (f": {last}" if last else ""))
-
-    async def received_fds(self) -> list[int]:
-        """Return the file descriptors that the child sends through its standard error; the caller must close them."""
-        await self._fds_received.wait()
-        taken, self._fds = self._fds, []
-        return taken
 
     def kill(self) -> None:
         """Tell the spawner to kill the child."""
