@@ -17,6 +17,7 @@ A subnet with only two nodes has no witness, and a rule of its own: see the last
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 from config.model import IPAddress, NodeName
@@ -36,17 +37,26 @@ _REQUESTS_PER_ROUND: Final = 5
 """Switches limit the rate of ARP. The silent node gets all that no witness needs, so that loss does not look like silence."""
 
 
+class _State(Enum):
+    """What the requests show of a node. An answer leads from any state to WORKING."""
+
+    UNPROVEN = auto()
+    """It has not answered yet. A missed request leads to SILENT_UNPROVEN."""
+    WORKING = auto()
+    """A missed request leads to SILENT."""
+    SILENT = auto()
+    """The lower limit, SILENT_ROUNDS, applies. A long silence of all nodes leads to SILENT_UNPROVEN."""
+    SILENT_UNPROVEN = auto()
+
+
 class Reachability:
     """Counts the probe rounds in which another node answers no ARP or NDP request, to decide whether it is Unreachable."""
 
     def __init__(self, node: NodeName) -> None:
         self._node = node
-        self.silent = False
-        """Whether the node has missed a request, and has not answered since."""
+        self._state = _State.UNPROVEN
         self.answered = False
         """Whether the node answered in the last round. After a round without a probe, this and `silent` can both be false."""
-        self._known_to_work = False
-        """Whether the lower limit, SILENT_ROUNDS, applies. An answer sets it; a long silence of all nodes clears it."""
         self._is_lossy = False
         self._witnessed_rounds = 0
         self._unwitnessed_rounds = 0
@@ -54,9 +64,14 @@ class Reachability:
         """The targets of the current round: first the node, then any witnesses."""
 
     @property
+    def silent(self) -> bool:
+        """Whether the node has missed a request, and has not answered since."""
+        return self._state in {_State.SILENT, _State.SILENT_UNPROVEN}
+
+    @property
     def rounds_left(self) -> int:
         """How many more rounds the node may stay silent, while a third node answers, before it counts as Unreachable."""
-        if not self._known_to_work:
+        if self._state in {_State.UNPROVEN, _State.SILENT_UNPROVEN}:
             limit = SILENT_ROUNDS_UNPROVEN
         elif self._is_lossy:
             limit = SILENT_ROUNDS_LOSSY
@@ -112,15 +127,14 @@ class Reachability:
         self.answered = forwards or node_replied
 
         if self.answered:
-            self.silent = False
-            self._known_to_work = True
+            self._state = _State.WORKING
             self._witnessed_rounds = 0
             self._unwitnessed_rounds = 0
             return
         if not was_probed:
             return
-        if not self.silent:
-            self.silent = True  # This round does not count, because no witness was asked yet.
+        if not self.silent:  # This round does not count, because no witness was asked yet.
+            self._state = _State.SILENT if self._state is _State.WORKING else _State.SILENT_UNPROVEN
             return
 
         has_third_node = len(group.peers) > 1
@@ -141,7 +155,7 @@ class Reachability:
             return
         self._unwitnessed_rounds += 1
         if self._unwitnessed_rounds > SILENT_ROUNDS:
-            self._known_to_work = False  # All nodes are silent, so the switch may be rebooting.
+            self._state = _State.SILENT_UNPROVEN  # All nodes are silent, so the switch may be rebooting.
             self._witnessed_rounds = 0
         elif not self._is_lossy:  # Otherwise the witness's reply may only have been lost.
             self._witnessed_rounds = 0
@@ -152,7 +166,7 @@ class Reachability:
         Without a third node, any frame from another host is the witness: this node's link works.
         That is weaker evidence, so it counts only against a node that was known to work.
         """
-        if not self._known_to_work:
+        if self._state is _State.SILENT_UNPROVEN:
             self._unwitnessed_rounds += 1
             return
         self._unwitnessed_rounds = 0

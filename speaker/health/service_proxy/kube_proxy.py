@@ -119,23 +119,32 @@ def parse_config(content: bytes) -> Masquerading:
     return Masquerading.OUTSIDE_CLUSTER_CIDR if _CLUSTER_CIDR.search(content) else Masquerading.NO_CLUSTER_CIDR
 
 
+class _Phase(Enum):
+    """What the health checks show of kube-proxy. ProxyCheck._next_phase() has the transitions."""
+
+    STARTING = auto()
+    """It has not been seen yet, and may still be coming up."""
+    ABSENT = auto()
+    """It has not been seen in time, or its port is filtered. This is no fault."""
+    SYNCED = auto()
+    """Its last answer was healthy."""
+    DOUBTFUL = auto()
+    """It has been seen, but its last answer was unhealthy or missing."""
+
+
+_PUBLISHED: Final = {_Phase.STARTING: KubeProxyState.STARTING, _Phase.SYNCED: KubeProxyState.SYNCED}
+
+
 class ProxyCheck:
-    """Watches one kube-proxy, which is in one of five states. A healthy answer leads from any of them to synced.
+    """Watches one kube-proxy. Only `failing` is a fault.
 
-        starting   it has not been `seen` yet, and may still be coming up
-        absent     it has not been seen in time, or its port is filtered; this is no fault
-        synced     its last answer was healthy
-        doubtful   it has been seen, but its last answer was unhealthy or missing
-        failing    while it works on other nodes, it has been doubtful for DOWN_S, or hangs with rules that may be outdated
-
-    `state` is published undamped, and is UNKNOWN unless kube-proxy is starting or synced. Only `failing` is a fault.
+    It begins while kube-proxy works on other nodes, and here has been DOUBTFUL for DOWN_S, or hangs with rules that may be
+    outdated. Only a sync ends it.
     """
 
     def __init__(self, now: float) -> None:
-        self.state = KubeProxyState.STARTING
         self.failing = False
-        self.seen = False
-        """Whether this node is known to have a kube-proxy that is past its start."""
+        self._phase = _Phase.STARTING
         self._has_synced = False
         self._good_at = now
         """When kube-proxy was last synced, or no worse than on the other nodes; at first, when the speaker started."""
@@ -143,37 +152,47 @@ class ProxyCheck:
         """The count of endpoint changes at `_good_at`."""
         self._stuck_polls = 0
 
+    @property
+    def state(self) -> KubeProxyState:
+        """What the health report says of kube-proxy, undamped."""
+        return _PUBLISHED.get(self._phase, KubeProxyState.UNKNOWN)
+
+    @property
+    def seen(self) -> bool:
+        """Whether this node is known to have a kube-proxy that is past its start."""
+        return self._phase in {_Phase.SYNCED, _Phase.DOUBTFUL}
+
     def polled(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
         """Update kube-proxy's state from a /healthz result.
 
         `endpoints` counts endpoint changes: a hung kube-proxy does harm only after one.
         """
-        if result is Result.BOTH_SYNCED:
-            result = Result.SYNCED
-        synced = result is Result.SYNCED
-        stuck = result in {Result.TIMEOUT, Result.STALE}
-        if synced:
-            self._has_synced = True
-        if stuck:
+        if result in {Result.TIMEOUT, Result.STALE}:
             self._stuck_polls += 1
         else:
             self._stuck_polls = 0
+        self._phase = self._next_phase(result, now, works_elsewhere=works_elsewhere)
+        if self.seen:
+            self._update_failing(result, now, endpoints=endpoints, works_elsewhere=works_elsewhere)
 
-        if synced or stuck:
-            self.seen = True
-        elif result is Result.NOT_SYNCED and not self._has_synced:
-            self.seen = False  # It was only slow to start.
-        if not self.seen:
-            self._await_start(result, now, works_elsewhere=works_elsewhere)
-            return
-
-        self.state = KubeProxyState.SYNCED if synced else KubeProxyState.UNKNOWN
-        self._update_failing(result, now, endpoints=endpoints, works_elsewhere=works_elsewhere)
+    def _next_phase(self, result: Result, now: float, *, works_elsewhere: bool) -> _Phase:
+        if result in {Result.SYNCED, Result.BOTH_SYNCED}:
+            return _Phase.SYNCED
+        if result in {Result.TIMEOUT, Result.STALE}:
+            return _Phase.DOUBTFUL
+        was_only_slow_to_start = result is Result.NOT_SYNCED and not self._has_synced
+        if self.seen and not was_only_slow_to_start:
+            return _Phase.DOUBTFUL
+        startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
+        if result is Result.FILTERED or now - self._good_at >= startup_s:
+            return _Phase.ABSENT
+        return _Phase.STARTING
 
     def _update_failing(self, result: Result, now: float, *, endpoints: int, works_elsewhere: bool) -> None:
-        """Decide whether a kube-proxy that is past its start has a fault. Only a sync clears one."""
-        synced = result is Result.SYNCED
+        """Decide whether a kube-proxy that is past its start has a fault."""
+        synced = self._phase is _Phase.SYNCED
         if synced:
+            self._has_synced = True
             self.failing = False
         # A failure everywhere is no fault, or the last node to notice it would get all IPs.
         if synced or not works_elsewhere:
@@ -189,22 +208,13 @@ class ProxyCheck:
         if hangs or down_for_long:
             self.failing = True
 
-    def _await_start(self, result: Result, now: float, *, works_elsewhere: bool) -> None:
-        """Set the state of a kube-proxy that has not answered yet: STARTING within its start-up time, and otherwise UNKNOWN."""
-        startup_s = LATE_STARTUP_S if works_elsewhere else STARTUP_S
-        may_be_starting = result in {Result.REFUSED, Result.NOT_SYNCED}
-        if may_be_starting and now - self._good_at < startup_s:
-            self.state = KubeProxyState.STARTING
-        else:
-            self.state = KubeProxyState.UNKNOWN
-
     def is_current(self, endpoints: int) -> bool:
         """Return whether kube-proxy has been found healthy since endpoints last changed."""
-        return self.state is KubeProxyState.SYNCED and endpoints == self._endpoints
+        return self._phase is _Phase.SYNCED and endpoints == self._endpoints
 
     @property
     def interval_s(self) -> float:
         """The time from the start of one request to the next."""
-        if self.state is KubeProxyState.STARTING:
+        if self._phase is _Phase.STARTING:
             return 1.0
         return 2.5 if self.seen else 30.0
