@@ -27,7 +27,6 @@ from speaker.decide.world import Link
 from speaker.layer2.host.link_reader import FAILURES, apply_message
 from speaker.layer2.responder.state_machine import (
     Claimed,
-    InterfaceState,
     Responder,
     SendFrame,
 )
@@ -144,7 +143,7 @@ class Target:
     def __post_init__(self) -> None:
         self._chance = random.Random(self.seed)  # noqa: S311  (repeatable on purpose)
         self._responder = Responder()
-        self._responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}, 0.0)
+        self._responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(IPv6Address("fe80::1").packed,))], 0.0)
         self._responder.own({VIP: frozenset({ETH0}), VIP6: frozenset({ETH0})}, 0.0)
         self._marshal = MarshalRtnl()
         self._kernel = [*netlink_messages(), *messages()]

@@ -18,13 +18,12 @@ from metallb_py.kernel.packets import arp, bpf, ndp
 from metallb_py.kernel.packets.arp import ArpReply, ArpRequest
 from speaker.decide.election import elect
 from speaker.decide.plan import decide
-from speaker.decide.world import Node, TrafficPolicy, World
+from speaker.decide.world import Link, Node, TrafficPolicy, World
 from speaker.layer2.responder.state_machine import (
     ANNOUNCE_ROUNDS,
     Claimed,
     Effect,
     FrameKind,
-    InterfaceState,
     Message,
     Responder,
     SendFrame,
@@ -203,15 +202,20 @@ def heard_about(address: IPAddress) -> st.SearchStrategy[Message]:
 Event = tuple[Callable[..., Sequence[Effect]], Any]
 """A method of the Responder, and what it is given."""
 
-interface_states = st.builds(
-    InterfaceState,
-    st.sampled_from([MAC, bytes.fromhex("020000000002")]),
-    st.booleans(),
-    st.sampled_from([None, LINK_LOCAL, IPv6Address("fe80::2").packed]),
+interface_lists = st.lists(
+    st.builds(
+        Link,
+        index=st.just(2),
+        name=st.sampled_from([ETH0, ETH1]),
+        mac=st.sampled_from([MAC, bytes.fromhex("020000000002")]),
+        carrier=st.booleans(),
+        link_locals=st.sampled_from([(), (LINK_LOCAL,), (IPv6Address("fe80::2").packed,)]),
+    ),
+    unique_by=lambda link: link.name,
 )
 events: st.SearchStrategy[Event] = st.one_of(
     st.tuples(st.just(Responder.own), st.dictionaries(addresses_of_both, interface_sets, max_size=4)),
-    st.tuples(st.just(Responder.set_interfaces), st.dictionaries(st.sampled_from([ETH0, ETH1]), interface_states)),
+    st.tuples(st.just(Responder.set_interfaces), interface_lists),
     st.tuples(st.just(Responder.stop_announcing), st.frozensets(addresses_of_both, max_size=3)),
     st.tuples(st.just(Responder.announce), st.frozensets(addresses_of_both, max_size=3)),
     st.tuples(st.just(Responder.receive), st.tuples(st.sampled_from([ETH0, ETH1]), addresses_of_both.flatmap(heard_about))),
@@ -221,7 +225,7 @@ events: st.SearchStrategy[Event] = st.one_of(
 A_SOLICITATION = ndp.Solicitation(bytes.fromhex("3333ff000001"), OTHER_MAC, IPv6Address("fe80::aa").packed, SIX.packed)
 AN_ANSWER: list[tuple[Event, float]] = [
     ((Responder.own, {SIX: frozenset({ETH0})}), 0.0),
-    ((Responder.set_interfaces, {ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}), 0.0),
+    ((Responder.set_interfaces, [Link(2, ETH0, MAC, link_locals=(LINK_LOCAL,))]), 0.0),
     ((Responder.receive, (ETH0, A_SOLICITATION)), 0.0),
 ]
 """A unicast reply to the requester, which random generation seldom produces."""
@@ -231,7 +235,7 @@ AN_ANSWER: list[tuple[Event, float]] = [
 @given(st.lists(st.tuples(events, st.floats(0, 3)), max_size=20))
 def test_frames_are_sent_only_for_ips_owned_on_the_interface(script: list[tuple[Event, float]]) -> None:
     responder, now = Responder(), 0.0
-    faces: Mapping[InterfaceName, InterfaceState] = {}
+    faces: Mapping[InterfaceName, Link] = {}
     belongs: dict[IPAddress, frozenset[InterfaceName]] = {}
 
     def check(effects: Sequence[Effect]) -> None:
@@ -258,7 +262,7 @@ def test_frames_are_sent_only_for_ips_owned_on_the_interface(script: list[tuple[
         if method is Responder.own:
             belongs |= given_to_it
         elif method is Responder.set_interfaces:
-            faces = given_to_it
+            faces = {link.name: link for link in given_to_it}
         arguments = given_to_it if method is Responder.receive else (given_to_it, now)
         check(method(responder, *arguments))
         responder.check_invariants()
@@ -267,7 +271,7 @@ def test_frames_are_sent_only_for_ips_owned_on_the_interface(script: list[tuple[
 @given(owned.filter(bool))
 def test_every_address_that_is_taken_is_announced_in_every_round(taken: set[IPAddress]) -> None:
     responder = Responder()
-    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}, 0.0)
+    responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(LINK_LOCAL,))], 0.0)
     effects = responder.own(dict.fromkeys(taken, frozenset({ETH0})), 0.0)
     while (at := responder.wake_at()) is not None:
         effects += responder.tick(at)

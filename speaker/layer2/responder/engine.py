@@ -27,7 +27,6 @@ from speaker.layer2.responder.state_machine import (
     Claimed,
     Effect,
     FrameKind,
-    InterfaceState,
     Message,
     Responder,
     SendFrame,
@@ -148,7 +147,6 @@ class ResponderEngine:
 
     def _sync_responder(self) -> None:
         """Pass the interfaces that have sockets to the responder, and schedule a retry for the unusable ones."""
-        states = {name: InterfaceState(link.mac, link.carrier, link.link_local) for name, link in self._open.items()}
         before, self._links = self._links, dict(self._open)
         moved = {name for name, link in before.items() if self._path_changed(link, self._links.get(name))}
         self._segments.update(self._links)
@@ -156,7 +154,7 @@ class ResponderEngine:
             name for name, link in self._links.items() if link.carrier and not (name in before and before[name].carrier)
         }:
             self._before_announcing([address for address, on in self.owned().items() if on & back])
-        self._perform(self._responder.set_interfaces(states, self._loop.time()), self._open)
+        self._perform(self._responder.set_interfaces(self._links.values(), self._loop.time()), self._open)
         self._announce_on(moved)
         left_out = sum(why == TOO_MANY for _, why in self._unusable.values())
         if left_out and not self._over_limit:
@@ -264,7 +262,7 @@ class ResponderEngine:
         self._retry.cancel()
         for name in sorted(self._open):
             self._close(name)
-        self._responder.set_interfaces({}, self._loop.time())  # Later calls must send nothing.
+        self._responder.set_interfaces((), self._loop.time())  # Later calls must send nothing.
 
     def _close(self, name: InterfaceName) -> None:
         keys = {(name, protocol) for protocol in _READERS}

@@ -26,6 +26,7 @@ import msgspec
 
 from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.packets import arp, ndp
+from speaker.decide.world import Link
 
 ANNOUNCE_GAP_S = 1.1
 """The time between rounds. Older Linux kernels ignore an update within 1 s of the last (arp(7))."""
@@ -40,17 +41,6 @@ _MULTICAST_BIT = 0x01
 
 
 Message = arp.ArpRequest | arp.ArpReply | ndp.Solicitation | ndp.Advertisement
-
-
-class InterfaceState(msgspec.Struct, frozen=True):
-    """An interface as its neighbors see it: its MAC address (6 bytes) and carrier.
-
-    `link_local` (16 bytes) is the source of its NDP messages; without one the interface serves no IPv6 addresses.
-    """
-
-    mac: bytes
-    carrier: bool = True
-    link_local: bytes | None = None
 
 
 class FrameKind(StrEnum):
@@ -109,7 +99,6 @@ class _ScheduledRound:
 
     at: float
     sequence: int
-    interface: InterfaceName = field(compare=False)
     address: IPAddress = field(compare=False)
     round: int = field(compare=False)
     """Counts from 0. The rounds from ANNOUNCE_ROUNDS on are the periodic repeats after the burst."""
@@ -118,7 +107,7 @@ class _ScheduledRound:
 class _ResponderInterface(msgspec.Struct):
     """The responder's state for one interface."""
 
-    state: InterfaceState
+    link: Link
 
     answered_ips: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
     """The IPs that it replies for. The key is the packed address, as it appears in a request."""
@@ -139,7 +128,7 @@ class _ResponderInterface(msgspec.Struct):
 
     def serves(self, address: IPAddress) -> bool:
         """Return whether the interface can announce an address of this family."""
-        return isinstance(address, IPv4Address) or self.state.link_local is not None
+        return isinstance(address, IPv4Address) or self.link.link_local is not None
 
 
 class Responder:
@@ -207,28 +196,26 @@ class Responder:
                 if request.sender_mac in self._own_macs and request.sender_ip == request.target:
                     return []  # Our own announcement, from another interface in this segment.
                 # A request also states its sender's IP and MAC address, so it can be a claim too.
-                claims = self._detect_claim(name, port, request.sender_ip, request.sender_mac, request.destination)
-                return claims + _reply_to_arp(name, port, request)
+                claims = self._detect_claim(port, request.sender_ip, request.sender_mac, request.destination)
+                return claims + _reply_to_arp(port, request)
             case arp.ArpReply() as reply:
-                return self._detect_claim(name, port, reply.sender_ip, reply.sender_mac, reply.destination)
+                return self._detect_claim(port, reply.sender_ip, reply.sender_mac, reply.destination)
             case ndp.Solicitation() as solicitation:
-                return _reply_to_ndp(name, port, solicitation)
+                return _reply_to_ndp(port, solicitation)
             case ndp.Advertisement() as advertisement:
                 if advertisement.source_mac in self._own_macs:
                     return []
-                return self._detect_claim(name, port, advertisement.target, advertisement.mac, advertisement.destination_mac)
+                return self._detect_claim(port, advertisement.target, advertisement.mac, advertisement.destination_mac)
             case _:
                 assert_never(message)
 
-    def _detect_claim(
-        self, name: InterfaceName, port: _ResponderInterface, ip: bytes, mac: bytes, destination_mac: bytes
-    ) -> list[Effect]:
+    def _detect_claim(self, port: _ResponderInterface, ip: bytes, mac: bytes, destination_mac: bytes) -> list[Effect]:
         """Check a message that says "`ip` is at `mac`". Report it if the IP is ours and the MAC is not."""
         address = port.answered_ips.get(ip)
         if address is None or mac in self._own_macs:
             return []
         to_all = bool(destination_mac[0] & _MULTICAST_BIT)
-        return [Claimed(name, address, mac, to_all)]
+        return [Claimed(port.link.name, address, mac, to_all)]
 
     def own(self, changes: Mapping[IPAddress, frozenset[InterfaceName]], now: float) -> list[SendFrame]:
         """Set the interfaces of these IPs; an IP with none is withdrawn. Other IPs are unchanged."""
@@ -249,13 +236,13 @@ class Responder:
         """Restart the announcements of these IPs if they are owned, with all rounds or just one."""
         # A single announcement is a burst that starts at its last round.
         first_round = ANNOUNCE_ROUNDS - 1 if once else 0
-        for name, port in self._ports.items():
+        for port in self._ports.values():
             for address in port.answered_ips.values():
                 if address not in addresses:
                     continue
                 if once and port.is_in_burst(address):
                     continue  # It is announced soon anyway, and its burst must not be cut short.
-                self._start_burst(name, port, address, now, first_round)
+                self._start_burst(port, address, now, first_round)
         return self.tick(now)
 
     def stop_announcing(self, addresses: frozenset[IPAddress], now: float) -> list[SendFrame]:
@@ -266,38 +253,39 @@ class Responder:
                 port.next_announcement.pop(address, None)
         return self.tick(now)
 
-    def set_interfaces(self, interfaces: Mapping[InterfaceName, InterfaceState], now: float) -> list[SendFrame]:
+    def set_interfaces(self, links: Iterable[Link], now: float) -> list[SendFrame]:
         """Replace the set of interfaces that may announce."""
-        self._own_macs = frozenset(state.mac for state in interfaces.values())
-        for name in sorted(self._ports.keys() - interfaces.keys()):
+        by_name = {link.name: link for link in links}
+        self._own_macs = frozenset(link.mac for link in by_name.values())
+        for name in sorted(self._ports.keys() - by_name.keys()):
             del self._ports[name]
-        for name, state in sorted(interfaces.items()):
+        for name, link in sorted(by_name.items()):
             port = self._ports.get(name)
-            if port is not None and port.state.mac == state.mac:
-                self._update_port(name, port, state, now)
+            if port is not None and port.link.mac == link.mac:
+                self._update_port(port, link, now)
             else:
                 # The interface or its MAC address is new, so neighbors must learn all its IPs.
-                self._ports[name] = _ResponderInterface(state)
+                self._ports[name] = _ResponderInterface(link)
                 for address in self._owned_on(name):
                     self._take(name, address, now)
         return self.tick(now)
 
-    def _update_port(self, name: InterfaceName, port: _ResponderInterface, state: InterfaceState, now: float) -> None:
-        regained_carrier = state.carrier and not port.state.carrier
-        link_local_changed = state.link_local != port.state.link_local
-        port.state = state
+    def _update_port(self, port: _ResponderInterface, link: Link, now: float) -> None:
+        regained_carrier = link.carrier and not port.link.carrier
+        link_local_changed = link.link_local != port.link.link_local
+        port.link = link
         if link_local_changed:
-            self._follow_link_local(name, port, now)
+            self._follow_link_local(link.name, port, now)
         if regained_carrier:
             for address in port.answered_ips.values():
-                self._start_burst(name, port, address, now)
+                self._start_burst(port, address, now)
 
     def _follow_link_local(self, name: InterfaceName, port: _ResponderInterface, now: float) -> None:
         """Start or stop serving IPv6 on an interface. NDP messages need a link-local source address."""
         for address in self._owned_on(name):
             if not isinstance(address, IPv6Address):
                 continue
-            if port.state.link_local is None:
+            if port.link.link_local is None:
                 self._withdraw(name, address)
             elif address.packed not in port.answered_ips:
                 self._take(name, address, now)
@@ -308,7 +296,7 @@ class Responder:
         if port is None or not port.serves(address):
             return  # Announced later, when the interface or its link-local address appears.
         port.answered_ips[address.packed] = address
-        self._start_burst(name, port, address, now)
+        self._start_burst(port, address, now)
 
     def _withdraw(self, name: InterfaceName, address: IPAddress) -> None:
         port = self._ports.get(name)
@@ -316,17 +304,13 @@ class Responder:
             port.answered_ips.pop(address.packed, None)
             port.next_announcement.pop(address, None)
 
-    def _start_burst(
-        self, name: InterfaceName, port: _ResponderInterface, address: IPAddress, now: float, first_round: int = 0
-    ) -> None:
+    def _start_burst(self, port: _ResponderInterface, address: IPAddress, now: float, first_round: int = 0) -> None:
         """Start or restart the announcements of an IP on an interface, unless it is being handed over."""
         if address not in self._reply_only:
-            self._schedule(name, port, address, now, first_round)
+            self._schedule(port, address, now, first_round)
 
-    def _schedule(
-        self, name: InterfaceName, port: _ResponderInterface, address: IPAddress, at: float, round_number: int
-    ) -> None:
-        due = _ScheduledRound(at, next(self._sequence), name, address, round_number)
+    def _schedule(self, port: _ResponderInterface, address: IPAddress, at: float, round_number: int) -> None:
+        due = _ScheduledRound(at, next(self._sequence), address, round_number)
         heapq.heappush(port.queue, due)
         port.next_announcement[address] = due
 
@@ -342,13 +326,13 @@ class Responder:
                 continue  # The IP was withdrawn, or its burst was restarted.
             announced_count += 1
             for kind, frame in _announcements(port, due.address):
-                frames.append(SendFrame(due.interface, frame, due.address, kind, due.round, due.at))
+                frames.append(SendFrame(port.link.name, frame, due.address, kind, due.round, due.at))
 
             next_round = due.round + 1
             if next_round < ANNOUNCE_ROUNDS:
-                self._schedule(due.interface, port, due.address, now + ANNOUNCE_GAP_S, next_round)
+                self._schedule(port, due.address, now + ANNOUNCE_GAP_S, next_round)
             elif self._repeat_s:
-                self._schedule(due.interface, port, due.address, now + self._repeat_s, next_round)
+                self._schedule(port, due.address, now + self._repeat_s, next_round)
             else:
                 del port.next_announcement[due.address]
         return frames
@@ -358,37 +342,37 @@ def _announcements(port: _ResponderInterface, address: IPAddress) -> list[tuple[
     """Return the frames that announce an IP once: both forms of gratuitous ARP, or one Neighbor Advertisement."""
     if isinstance(address, IPv4Address):
         return [
-            (FrameKind.GRATUITOUS_REQUEST, arp.announcement(port.state.mac, address, arp.REQUEST)),
-            (FrameKind.GRATUITOUS_REPLY, arp.announcement(port.state.mac, address, arp.REPLY)),
+            (FrameKind.GRATUITOUS_REQUEST, arp.announcement(port.link.mac, address, arp.REQUEST)),
+            (FrameKind.GRATUITOUS_REPLY, arp.announcement(port.link.mac, address, arp.REPLY)),
         ]
-    assert port.state.link_local is not None
-    return [(FrameKind.UNSOLICITED_ADVERTISEMENT, ndp.announcement(port.state.mac, port.state.link_local, address))]
+    assert port.link.link_local is not None
+    return [(FrameKind.UNSOLICITED_ADVERTISEMENT, ndp.announcement(port.link.mac, port.link.link_local, address))]
 
 
-def _reply_to_arp(name: InterfaceName, port: _ResponderInterface, request: arp.ArpRequest) -> list[Effect]:
-    own_mac = port.state.mac
+def _reply_to_arp(port: _ResponderInterface, request: arp.ArpRequest) -> list[Effect]:
+    own_mac = port.link.mac
     address = port.answered_ips.get(request.target)
     if address is None or request.sender_mac == own_mac:
         return []
     if request.destination not in {arp.BROADCAST, own_mac}:
         return []  # It was sent to another host.
     reply = arp.reply_to(request, own_mac)
-    return [SendFrame(name, reply, address, FrameKind.REPLY)]
+    return [SendFrame(port.link.name, reply, address, FrameKind.REPLY)]
 
 
-def _reply_to_ndp(name: InterfaceName, port: _ResponderInterface, solicitation: ndp.Solicitation) -> list[Effect]:
-    own_mac = port.state.mac
+def _reply_to_ndp(port: _ResponderInterface, solicitation: ndp.Solicitation) -> list[Effect]:
+    own_mac = port.link.mac
     address = port.answered_ips.get(solicitation.target)
     if address is None or solicitation.sender_mac == own_mac:
         return []
     is_multicast = solicitation.destination_mac[0] & _MULTICAST_BIT
     if not is_multicast and solicitation.destination_mac != own_mac:
         return []  # It was sent to another host.
-    assert port.state.link_local is not None
+    assert port.link.link_local is not None
     if solicitation.is_probe:
         # The sender of a DAD probe has no address yet, so reply by multicast (RFC 4861 section 7.2.4).
         assert isinstance(address, IPv6Address)
-        reply = ndp.announcement(own_mac, port.state.link_local, address)
-        return [SendFrame(name, reply, address, FrameKind.PROBE_ANSWER)]
-    reply = ndp.reply_to(solicitation, own_mac, port.state.link_local)
-    return [SendFrame(name, reply, address, FrameKind.SOLICITED_ADVERTISEMENT)]
+        reply = ndp.announcement(own_mac, port.link.link_local, address)
+        return [SendFrame(port.link.name, reply, address, FrameKind.PROBE_ANSWER)]
+    reply = ndp.reply_to(solicitation, own_mac, port.link.link_local)
+    return [SendFrame(port.link.name, reply, address, FrameKind.SOLICITED_ADVERTISEMENT)]

@@ -10,12 +10,12 @@ from config.model import InterfaceName, IPAddress
 from metallb_py.kernel.packets import arp, ndp
 from metallb_py.kernel.packets.arp import ArpReply, ArpRequest
 from metallb_py.kernel.packets.ndp import Advertisement, Solicitation
+from speaker.decide.world import Link
 from speaker.layer2.responder.state_machine import (
     ANNOUNCE_GAP_S,
     STEP_ADDRESSES,
     Claimed,
     FrameKind,
-    InterfaceState,
     Message,
     Responder,
     SendFrame,
@@ -29,7 +29,7 @@ Question = tuple[InterfaceName, Message]
 
 def a_responder(*interfaces: InterfaceName) -> Responder:
     responder = Responder()
-    assert responder.set_interfaces({name: InterfaceState(MAC) for name in interfaces or (ETH0,)}, 0.0) == []
+    assert responder.set_interfaces([Link(2, name, MAC) for name in interfaces or (ETH0,)], 0.0) == []
     return responder
 
 
@@ -89,7 +89,7 @@ def test_the_forms_of_gratuitous_arp_take_turns_in_being_optional() -> None:
 
 def test_periodic_announcements() -> None:
     responder = Responder(repeat_s=30)
-    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=IPv6Address("fe80::1").packed)}, 0.0)
+    responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(IPv6Address("fe80::1").packed,))], 0.0)
     six = IPv6Address("2001:db8::7")
     responder.own({VIP: frozenset({ETH0}), six: frozenset({ETH0})}, 0.0)
     while (at := responder.wake_at() or 0.0) < 30:
@@ -191,7 +191,7 @@ def test_new_interface_announces_its_ips() -> None:
     responder = Responder()
     assert responder.own(owning(VIP, ETH0), 0.0) == []
     assert responder.wake_at() is None
-    frames = responder.set_interfaces({ETH0: InterfaceState(MAC), ETH1: InterfaceState(OTHER_MAC)}, 5.0)
+    frames = responder.set_interfaces([Link(2, ETH0, MAC), Link(3, ETH1, OTHER_MAC)], 5.0)
     assert {(one.interface, one.address) for one in frames} == {(ETH0, VIP)}
     responder.check_invariants()
 
@@ -200,7 +200,7 @@ def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     responder = a_responder()
     responder.own(owning(), 0.0)
     new = bytes.fromhex("0200000000bb")
-    frames = responder.set_interfaces({ETH0: InterfaceState(new)}, 10.0)
+    frames = responder.set_interfaces([Link(2, ETH0, new)], 10.0)
     assert {one.frame[22:28] for one in frames} == {new}
     (reply,) = frames_for(responder, asked())
     assert reply.frame[22:28] == new
@@ -210,14 +210,14 @@ def test_regained_carrier_restarts_burst() -> None:
     responder = a_responder()
     responder.own(owning(), 0.0)
     run_out(responder)
-    assert responder.set_interfaces({ETH0: InterfaceState(MAC, carrier=False)}, 10.0) == []
-    assert len(responder.set_interfaces({ETH0: InterfaceState(MAC)}, 11.0)) == 2
+    assert responder.set_interfaces([Link(2, ETH0, MAC, carrier=False)], 10.0) == []
+    assert len(responder.set_interfaces([Link(2, ETH0, MAC)], 11.0)) == 2
 
 
 def test_removed_interface_is_forgotten() -> None:
     responder = a_responder(ETH0, ETH1)
     responder.own(owning(VIP, ETH0, ETH1), 0.0)
-    responder.set_interfaces({ETH1: InterfaceState(MAC)}, 0.1)
+    responder.set_interfaces([Link(3, ETH1, MAC)], 0.1)
     assert frames_for(responder, asked()) == []
     assert len(frames_for(responder, asked(interface=ETH1))) == 1
     assert list(responder.answering(ETH0)) == []
@@ -258,7 +258,7 @@ def solicited(
 
 def a_dual_responder(*, link_local: bytes | None = LINK_LOCAL) -> Responder:
     responder = Responder()
-    assert responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=link_local)}, 0.0) == []
+    assert responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(link_local,) if link_local else ())], 0.0) == []
     return responder
 
 
@@ -313,7 +313,7 @@ def test_ipv6_waits_for_link_local_address() -> None:
     assert responder.receive(*solicited()) == []
     responder.check_invariants()
     run_out(responder)
-    frames = responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL)}, 9.0)
+    frames = responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(LINK_LOCAL,))], 9.0)
     assert {one.address for one in frames} == {VIP6}
     assert len(responder.receive(*solicited())) == 1
     responder.check_invariants()
@@ -323,7 +323,7 @@ def test_lost_link_local_address_stops_ipv6() -> None:
     responder = a_dual_responder()
     here = frozenset({ETH0})
     responder.own({VIP: here, VIP6: here}, 0.0)
-    responder.set_interfaces({ETH0: InterfaceState(MAC)}, 0.1)
+    responder.set_interfaces([Link(2, ETH0, MAC)], 0.1)
     responder.check_invariants()
     assert responder.receive(*solicited()) == []
     assert {one.address for _, one in run_out(responder)} == {VIP}
@@ -334,7 +334,7 @@ def test_changed_link_local_address_only_changes_source() -> None:
     responder.own(owning(VIP6), 0.0)
     run_out(responder)
     other = IPv6Address("fe80::2").packed
-    assert responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=other)}, 9.0) == []
+    assert responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(other,))], 9.0) == []
     (answer,) = frames_for(responder, solicited())
     assert answer.frame[22:38] == other
 
@@ -388,7 +388,7 @@ def test_claim_distinguishes_unicast_from_broadcast(message: Message, *, to_all:
 
 def test_own_announcement_is_no_claim() -> None:
     responder = Responder()
-    responder.set_interfaces({ETH0: InterfaceState(MAC, link_local=LINK_LOCAL), ETH1: InterfaceState(OTHER_MAC)}, 0.0)
+    responder.set_interfaces([Link(2, ETH0, MAC, link_locals=(LINK_LOCAL,)), Link(3, ETH1, OTHER_MAC)], 0.0)
     here = frozenset({ETH0})
     responder.own({VIP: here, VIP6: here}, 0.0)
     for message in (ArpReply(OTHER_MAC, VIP.packed), Advertisement(OTHER_MAC, OTHER_MAC, ASKER6, VIP6.packed)):
@@ -411,7 +411,7 @@ def test_handover_replies_without_announcing() -> None:
     responder.check_invariants()
     assert run_out(responder) == []
     assert responder.announce(frozenset({VIP}), 0.6) == []
-    assert responder.set_interfaces({ETH0: InterfaceState(OTHER_MAC)}, 0.7) == [], "not even when the MAC address changes"
+    assert responder.set_interfaces([Link(2, ETH0, OTHER_MAC)], 0.7) == [], "not even when the MAC address changes"
     assert len(responder.receive(*asked(sender_mac=bytes.fromhex("0200000000bb")))) == 1
 
 
