@@ -13,7 +13,7 @@ jitter for their next packet. Sessions with equal intervals soon run in step.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
@@ -136,7 +136,8 @@ class Hub:
         self._jitter_drawn_at = 0.0
         """When _last_jitter was drawn. All sessions that send at that moment share the value."""
         self._random_discriminator = discriminators
-        self._sessions: dict[BfdPath, Session] = {}
+        self.sessions: dict[BfdPath, Session] = {}
+        """All sessions by path, including those that are shutting down."""
         self._ending: set[BfdPath] = set()
         """The removed sessions that are still sending AdminDown."""
         self._by_discriminator: dict[int, BfdPath] = {}
@@ -147,26 +148,21 @@ class Hub:
         self.stats: dict[BfdPath, SessionStats] = {}
         self.discarded: Counter[DiscardReason] = Counter()
 
-    @property
-    def sessions(self) -> Mapping[BfdPath, Session]:
-        """All sessions by path, including those that are shutting down."""
-        return self._sessions
-
     def apply(self, wanted: Iterable[SessionConfig], now: float) -> list[HubEffect]:
         """Replace the set of sessions: start new ones, end missing ones, renegotiate changed timers."""
         by_path = {config.path: config for config in wanted}
         effects: list[HubEffect] = []
-        for path in self._sessions.keys() - by_path.keys():
+        for path in self.sessions.keys() - by_path.keys():
             effects += self._end(path, now)
         for path, config in by_path.items():
-            if path not in self._sessions:
+            if path not in self.sessions:
                 self._begin(config)
                 if config.resumed is not None:
-                    effects += self._translate(path, self._sessions[path].resume(config.resumed.peer, now))
+                    effects += self._translate(path, self.sessions[path].resume(config.resumed.peer, now))
             elif path in self._ending:
                 self._restart_after_end[path] = config
             else:
-                effects += self._translate(path, self._sessions[path].set_timers(config.timers, now))
+                effects += self._translate(path, self.sessions[path].set_timers(config.timers, now))
         return effects
 
     def _begin(self, wanted: SessionConfig) -> None:
@@ -174,7 +170,7 @@ class Hub:
         discriminator = wanted.resumed.own if wanted.resumed is not None else 0
         while discriminator == 0 or discriminator in self._by_discriminator:
             discriminator = self._random_discriminator()
-        self._sessions[path] = Session(wanted.timers, discriminator, self._jitter)
+        self.sessions[path] = Session(wanted.timers, discriminator, self._jitter)
         self._by_discriminator[discriminator] = path
         self._by_peer.setdefault((path.peer, path.port), []).append(path)
         self.stats[path] = SessionStats()
@@ -184,7 +180,7 @@ class Hub:
         if path in self._ending:
             return []
         self._ending.add(path)
-        return self._translate(path, self._sessions[path].disable(now))
+        return self._translate(path, self.sessions[path].disable(now))
 
     def receive(self, datagram: Datagram, now: float) -> list[HubEffect]:
         """Decode a datagram and pass it to its session; count and discard it if it has none."""
@@ -196,7 +192,7 @@ class Hub:
             return []
         stats = self.stats[path]
         stats.packets_in += 1
-        session = self._sessions[path]
+        session = self.sessions[path]
         if stats.last_rx_at is not None and session.state is SessionState.UP:
             stats.longest_gap_s = max(stats.longest_gap_s, now - stats.last_rx_at)
         stats.last_rx_at = now
@@ -232,12 +228,12 @@ class Hub:
 
     def wake_at(self) -> float | None:
         """Return when tick() must be called next."""
-        deadlines = [session.wake_at() for session in self._sessions.values()]
+        deadlines = [session.wake_at() for session in self.sessions.values()]
         return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
     def _step_sessions(self, step: Callable[[Session], list[Effect]]) -> list[HubEffect]:
         effects: list[HubEffect] = []
-        for path, session in list(self._sessions.items()):  # A copy, because a step may end a session.
+        for path, session in list(self.sessions.items()):  # A copy, because a step may end a session.
             session_effects = step(session)
             if session_effects:
                 effects += self._translate(path, session_effects)
@@ -275,7 +271,7 @@ class Hub:
         return hub_effects
 
     def _forget(self, path: BfdPath) -> list[HubEffect]:
-        session = self._sessions.pop(path)
+        session = self.sessions.pop(path)
         self._ending.discard(path)
         del self._by_discriminator[session.discriminator]
         del self.stats[path]

@@ -100,7 +100,7 @@ class ExaBgpSessions:
     """
 
     def __init__(self) -> None:
-        self._states: dict[NeighborKey, NeighborState] = {}
+        self.states: dict[NeighborKey, NeighborState] = {}
         self._removed: dict[NeighborKey, NeighborState] = {}
         """The states of removed neighbors, kept in case they are added again.
 
@@ -119,22 +119,9 @@ class ExaBgpSessions:
         """The sessions whose routes leave() withdraws."""
 
     @property
-    def states(self) -> Mapping[NeighborKey, NeighborState]:
-        """The state of each neighbor."""
-        return self._states
-
-    @property
     def idle(self) -> bool:
         """Whether every command has been acknowledged."""
         return not self._pending
-
-    def unconfirmed(self, key: NeighborKey) -> frozenset[Prefix]:
-        """Return the prefixes in a neighbor's unacknowledged commands."""
-        prefixes: set[Prefix] = set()
-        for command in self._pending:
-            if command.state.neighbor.key == key:
-                prefixes.update(command.prefixes)
-        return frozenset(prefixes)
 
     def want(
         self,
@@ -154,8 +141,8 @@ class ExaBgpSessions:
         """
         self.complete = complete
         by_key = {neighbor.key: neighbor for neighbor in neighbors}
-        for key in self._states.keys() - by_key.keys():
-            removed = self._states.pop(key)
+        for key in self.states.keys() - by_key.keys():
+            removed = self.states.pop(key)
             removed.desired = {}
             self._removed[key] = removed
             self._neighbor_queue.pop(key, None)
@@ -178,10 +165,10 @@ class ExaBgpSessions:
         """Return a neighbor's state: the current one, the one from before its removal, or a new one."""
         key = neighbor.key
         if key in self._removed:
-            self._states[key] = self._removed.pop(key)
-        elif key not in self._states:
-            self._states[key] = NeighborState(neighbor, desired)
-        return self._states[key]
+            self.states[key] = self._removed.pop(key)
+        elif key not in self.states:
+            self.states[key] = NeighborState(neighbor, desired)
+        return self.states[key]
 
     def _mark_dirty(self, state: NeighborState, prefixes: Iterable[Prefix]) -> None:
         state.dirty |= dict.fromkeys(prefixes)
@@ -192,7 +179,7 @@ class ExaBgpSessions:
         self._mark_dirty(state, [*state.sent, *uncertain, *state.desired])
 
     def _is_removed(self, state: NeighborState) -> bool:
-        return state.neighbor.key not in self._states
+        return state.neighbor.key not in self.states
 
     def _enqueue(self, state: NeighborState) -> None:
         """Queue a neighbor for processing, unless it was removed."""
@@ -205,7 +192,7 @@ class ExaBgpSessions:
         If the speaker is `restarting`, routers with graceful restart keep their routes.
         """
         self.ending = []
-        for state in self._states.values():
+        for state in self.states.values():
             if restarting and state.keeps_routes:
                 continue
             self.ending.append(state)
@@ -229,7 +216,7 @@ class ExaBgpSessions:
         self._removed.clear()
         self._queued_steps = 0
         self._running = True
-        for state in self._states.values():
+        for state in self.states.values():
             state.up = False
             state.down_reason = ""
             state.unacknowledged = 0
@@ -244,7 +231,7 @@ class ExaBgpSessions:
         self._pending.clear()
         self._queued_steps = 0
         effects: list[Effect] = []
-        for state in self._states.values():
+        for state in self.states.values():
             effects += self._went_down(state, reason)
         return effects
 
@@ -258,7 +245,7 @@ class ExaBgpSessions:
     def resume(self) -> list[Effect]:
         """Resume commands after pause()."""
         self._paused = False
-        self._neighbor_queue |= dict.fromkeys(self._states)
+        self._neighbor_queue |= dict.fromkeys(self.states)
         return self._issue_commands()
 
     def reloaded(self) -> list[Effect]:
@@ -266,7 +253,7 @@ class ExaBgpSessions:
 
         A router may be waiting for it before it drops the stale routes of an earlier session.
         """
-        for state in self._states.values():
+        for state in self.states.values():
             if state.keeps_routes:  # The session uses graceful restart.
                 state.end_of_rib_due = True
                 self._enqueue(state)
@@ -310,7 +297,7 @@ class ExaBgpSessions:
         Without a fixed source address, our key has `local=None`, but events name the address in use.
         """
         any_source = replace(key, local=None)
-        for states in (self._states, self._removed):
+        for states in (self.states, self._removed):
             state = states.get(key) or states.get(any_source)
             if state is not None:
                 return state
@@ -380,7 +367,7 @@ class ExaBgpSessions:
     def wake_at(self) -> float | None:
         """Return when tick() must be called next; None if no timer is set."""
         deadlines: list[float] = []
-        for state in self._states.values():
+        for state in self.states.values():
             if state.up:
                 deadlines.extend(state.retry_at.values())
             deadlines.extend(islice(state.draining_until.values(), 1))  # The first is the earliest.
@@ -388,7 +375,7 @@ class ExaBgpSessions:
 
     def tick(self, now: float) -> list[Effect]:
         """Retry rejected prefixes, and withdraw routes whose graceful shutdown period is over."""
-        for state in self._states.values():
+        for state in self.states.values():
             for deadlines in (state.draining_until, state.retry_at):
                 due = [prefix for prefix, at in deadlines.items() if at <= now]
                 for prefix in due:
@@ -405,7 +392,7 @@ class ExaBgpSessions:
         while self._neighbor_queue and self._has_room():
             key = next(iter(self._neighbor_queue))
             del self._neighbor_queue[key]
-            state = self._states[key]
+            state = self.states[key]
             if not state.up:
                 continue
             had_room = self._send_updates(state, effects)
