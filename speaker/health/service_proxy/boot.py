@@ -31,7 +31,7 @@ FIRST_SPEAKER_S: Final = 60.0
 """A speaker that starts within this time after the boot is taken for the first one, whose node has no connections to lose."""
 
 
-class _State(Enum):
+class _BootState(Enum):
     """The state of the wait for the Service proxy's first rules. The module's docstring has the transitions."""
 
     WATCHING = auto()
@@ -46,7 +46,7 @@ class BootWait:
     """
 
     def __init__(self, now: float, uptime_s: float) -> None:
-        self._state = _State.WATCHING
+        self._state = _BootState.WATCHING
         self._gives_up_at = now + LATE_STARTUP_S
         self._waits_until = now
         """When WAITING ends."""
@@ -70,7 +70,7 @@ class BootWait:
             return
         self._needed = {address.version for service in world.services.values() for address in service.addresses}
         if self._needed <= self._proven or len(world.cluster.nodes) == 1:
-            self._state = _State.OVER
+            self._state = _BootState.OVER
 
     def proxy_polled(self, first_sync: FirstSync, now: float) -> None:
         """Extend or end the start-up wait, according to whether kube-proxy reports its first sync of rules."""
@@ -80,7 +80,7 @@ class BootWait:
         self._first_sync = first_sync
         match first_sync:
             case FirstSync.DONE:
-                self._state = _State.OVER
+                self._state = _BootState.OVER
             case FirstSync.PENDING:
                 self._wait(now)
             case FirstSync.ONLY_IPV4:
@@ -98,8 +98,8 @@ class BootWait:
         only_speaker_restarted = before is None and not self._is_first_speaker
         if port_has_just_opened:
             self._wait(now)
-        elif only_speaker_restarted or self._state is _State.WATCHING:
-            self._state = _State.OVER
+        elif only_speaker_restarted or self._state is _BootState.WATCHING:
+            self._state = _BootState.OVER
 
     def probe_passed(self, fault: Fault) -> None:
         """Count an IP family as programmed by kube-proxy, because another node's test connection passed through this one."""
@@ -113,23 +113,23 @@ class BootWait:
         """
         self._proven.add(version)
         if self._needed is not None and self._needed <= self._proven:
-            self._state = _State.OVER
+            self._state = _BootState.OVER
 
     def is_over(self, now: float) -> bool:
         """Return whether the wait for kube-proxy's first sync has ended for good, by success or by timeout."""
-        return self._state is _State.OVER or now >= self._gives_up_at
+        return self._state is _BootState.OVER or now >= self._gives_up_at
 
     def failing(self, now: float) -> list[Fault]:
         """Return the KubeProxyStarting fault while this node waits for kube-proxy's first sync; otherwise nothing."""
         if self.is_over(now):
-            self._state = _State.OVER
+            self._state = _BootState.OVER
         elif now >= self._waits_until:
-            self._state = _State.WATCHING
-        return [STARTING] if self._state is _State.WAITING else []
+            self._state = _BootState.WATCHING
+        return [STARTING] if self._state is _BootState.WAITING else []
 
     def wake_at(self) -> float | None:
         """Return when the wait for kube-proxy's first sync times out; None if the node is not waiting."""
-        return self._waits_until if self._state is _State.WAITING else None
+        return self._waits_until if self._state is _BootState.WAITING else None
 
     def _wait(self, now: float) -> None:
         """Start or extend the wait for kube-proxy's first sync, until STARTUP_S from now.
@@ -137,5 +137,5 @@ class BootWait:
         After that, other nodes' failing probes keep the IPs of this node's subnets away. For routed IPs, probes that have never
         passed prove nothing.
         """
-        self._state = _State.WAITING
+        self._state = _BootState.WAITING
         self._waits_until = min(now + STARTUP_S, self._gives_up_at)
