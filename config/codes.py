@@ -613,8 +613,7 @@ _ALL: Final = (
         "It is turned on, but cannot work on a node. Where connections cannot be kept, failure detection takes 3 s on "
         "all nodes.",
         "Provide what the message names, such as an open port (docs/networks/firewalls.md) or kernel modules "
-        "(docs/how-to/distributions.md#selinux). If you cannot, leave it on beside fast failover, so that a short pause "
-        "moves no IP.",
+        "(docs/how-to/distributions.md#selinux).",
         Symptom.NONE,
     ),
     Code(
