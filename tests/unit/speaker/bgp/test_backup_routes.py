@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from speaker.bgp.advertising.routes import decide
-from speaker.decide.health import NodeHealth, PreemptDelay, PreemptState
+from speaker.decide.health import NodeHealth, PreemptDelay, PreemptState, Restart
 from tests.unit.speaker.bgp.builders import ME, ONE, a_cluster, an_ad, web
 
 SETTLED = NodeHealth(bgp=True)
@@ -21,4 +21,13 @@ def test_a_waiting_node_yields_only_to_a_node_that_advertises_and_does_not_wait(
     cluster = a_cluster(an_ad(), health={ME: WAITING, "b": other_node})
     cluster = replace(cluster, config=replace(cluster.config, peers=(ONE,)))
     (offer,) = decide(web(), cluster, ME).offers
+    assert offer.is_backup is is_backup
+
+
+@pytest.mark.parametrize(("direct_return", "is_backup"), [("true", False), ("", True)], ids=["shares", "no shares"])
+def test_a_waiting_node_yields_an_ip_with_shares_only_to_a_node_that_has_loaded_its_rules(direct_return, is_backup):
+    loading = NodeHealth(bgp=True, restart=Restart(loads_rules=True))
+    cluster = a_cluster(an_ad(), health={ME: WAITING, "b": loading})
+    cluster = replace(cluster, config=replace(cluster.config, peers=(ONE,)))
+    (offer,) = decide(replace(web(), direct_return=direct_return), cluster, ME).offers
     assert offer.is_backup is is_backup
