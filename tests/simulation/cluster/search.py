@@ -64,6 +64,7 @@ class Search:
                         if self.shrinks and not seeds[symptom]:
                             running.add(workers.submit(shrink_and_save, result.story, symptom, self.folder))
                         seeds[symptom].append(name_of(result.story))
+                        _say(f"{name_of(result.story)} fails: {symptom}")
                 if time.monotonic() - reported_at >= PROGRESS_S:
                     reported_at = time.monotonic()
                     _say(f"{reported_at - began_at:.0f} s: {judged} stories, {failed} failed, {len(seeds)} symptoms")
