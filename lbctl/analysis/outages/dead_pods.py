@@ -27,7 +27,7 @@ from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.ingress_controllers import is_unrecognized
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.analysis.outages.site import Site
-from lbctl.analysis.outages.switch import WAITS
+from lbctl.analysis.outages.switch import METALLB_WAITS
 from metallb_py.kernel.netfilter.flows import Frontend
 from speaker import lost_pods
 from speaker.decide.failover_scope import ANNOTATION
@@ -69,7 +69,7 @@ class DeadPods:
         why_skipped = self._external_redirects.skipped.get(key)
         if any(port.protocol == "SCTP" for port in self._site.services[key].spec.ports or ()):
             why_skipped = "it has an SCTP port"
-        runs_metallb = self._features.no_avoidance is WAITS
+        runs_metallb = self._features.no_avoidance is METALLB_WAITS
         if why_skipped and not runs_metallb:
             return self._causes(key, self._skipped(key, why_skipped, _USE_LOCAL))
         return self._causes(key, self._features.no_avoidance)
@@ -99,8 +99,8 @@ class DeadPods:
     def _causes(self, key: ServiceKey, *why_not_redirected: Weakness | None) -> list[Cause]:
         """Return a cause for each reason why the requests are not redirected; without any, the time to detect the loss."""
         weaknesses = [weakness for weakness in why_not_redirected if weakness is not None]
-        if WAITS in weaknesses:  # MetalLB is installed, so the limits of our own features do not matter.
-            weaknesses = [WAITS]
+        if METALLB_WAITS in weaknesses:  # MetalLB is installed, so the limits of our own features do not matter.
+            weaknesses = [METALLB_WAITS]
         if not weaknesses:
             return [self._features.detection]
         outage, why_slow = self._outage_without_redirect(key)

@@ -17,7 +17,7 @@ from lbctl.facts.model import Facts
 from lbctl.migrate.installed import FRR, FRR_K8S, parse_version
 from metallb_py.kube.objects import Pod
 
-WAITS: Final = Weakness("MetalLB waits for Kubernetes to notice the dead node")
+METALLB_WAITS: Final = Weakness("MetalLB waits for Kubernetes to notice the dead node")
 _FRR_HOLD_TIME_S: Final = 180
 _FRR_HOLD_TIME_SINCE: Final = (0, 14, 9)
 _MAJORITY_MIN: Final = 3
@@ -25,7 +25,7 @@ _MAJORITY_MIN: Final = 3
 
 def metallb_features(facts: Facts) -> Features:
     """Return MetalLB's features. Only its layer 2 elections wait for memberlist; a router detects a dead node by itself."""
-    return _without_features(WAITS, Cause(limits.NO_OUTAGE), _metallb_election(facts))
+    return _without_features(METALLB_WAITS, Cause(limits.NO_OUTAGE), _metallb_election(facts))
 
 
 def _metallb_election(facts: Facts) -> Cause:

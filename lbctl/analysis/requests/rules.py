@@ -1,4 +1,4 @@
-"""The hop at which the controller chooses a rule."""
+"""Judges one hop of a request's path: the ingress controller's choice of a routing rule."""
 
 from __future__ import annotations
 

@@ -27,7 +27,8 @@ def kept_by_router(session: NeighborState, *, has_routes: bool, has_bfd: bool, i
     if not has_routes:
         return Kept.NOT
     if not session.up:
-        return Kept.ANYWAY if is_graceful and session.established else Kept.NOT
+        was_ever_up = session.established > 0
+        return Kept.ANYWAY if is_graceful and was_ever_up else Kept.NOT
     kept = Kept.NOT
     if not has_bfd:
         kept |= Kept.WITHOUT_BFD

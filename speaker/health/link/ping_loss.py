@@ -50,7 +50,7 @@ class PingLoss:
         has_lasted = self._first_at + _REPORT_AFTER_S <= now < self.ends_at
         if not has_lasted or len(self._losses) < _LOSSES_TO_REPORT:
             return None
-        _, *later = self._losses
+        _, *later = self._losses  # Each counts the answers since the previous one, so the first only marks the start.
         tally = Tally(sum(loss.answered_before for loss in later), len(later))
         return tally.share if tally.share >= _REPORTED_FROM else None
 

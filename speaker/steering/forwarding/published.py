@@ -9,7 +9,7 @@ from speaker.steering.forwarding.model.tunnel import TunnelState
 
 
 def steers(phase: ForwardingPhase, tunnel: TunnelState, world: World) -> Steers:
-    """Return what to publish. A tunnel through which no node has answered is trusted only while none should have."""
+    """Return what to publish. It stays LOADING while no node has answered a test of the tunnel, and one should."""
     if not phase.can_forward:
         return Steers.NO
     is_unproven = not tunnel.open_to and tunnel.awaited(world.me, world.cluster)

@@ -148,6 +148,7 @@ class ExternalIpPlanner:
         result = service_redirects.redirects_of(service, load_balancer.addresses, slices, avoided | booted, before)
         if result is None:
             return None
+        # `avoided` lacks the booted nodes, but may have a "former" node: a made-up one with a booted node's old Pod IPs.
         nodes_with_endpoints = avoided.intersection(result.redirects.flows.values())
         avoids_only_booted_nodes = all(map(is_former, nodes_with_endpoints))
         if avoids_only_booted_nodes:  # Such a node probably works, so these rules end sooner if the speaker hangs.

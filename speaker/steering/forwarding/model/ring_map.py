@@ -19,6 +19,7 @@ RING_MAX: Final = 5
 """The most nodes in a ring. The TTL limits of rules/next_hop_rules.py depend on it."""
 
 Ring: TypeAlias = tuple[NodeName, ...]
+"""The server, which gets the new connections, and then the nodes that drain old ones, the previous server first."""
 RingChange: TypeAlias = Callable[[NodeName, Ring], Ring]
 
 

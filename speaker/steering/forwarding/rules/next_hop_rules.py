@@ -80,7 +80,7 @@ def _tcp_rules(next_hops: NextHops, policy: Policy, family: FamilySyntax) -> lis
     is_other_nodes_share = policy.has_shares and next_hops.server is not None
     if not is_other_nodes_share:
         rules.append(Rule(SYN))  # Serve new connections here.
-    elif policy.stance is TieBreak.ACCEPTS:
+    elif policy.stance is TieBreak.ACCEPTS:  # The trace "tie-break": keep a SYN that the server has sent back.
         returned_by_server = f"{family.ttl} < {TO_SERVER_TTL - 1}"
         rules.append(Rule(f"{SYN} {returned_by_server}"))
     rules += _first_to_server(next_hops, family)
