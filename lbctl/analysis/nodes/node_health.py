@@ -156,7 +156,7 @@ def _with_obstacle(finding: Finding, name: str, facts: Facts) -> Finding:
     obstacle = node_paths.of_node(name, facts) if Check.NOT_FORWARDING in checks else None
     if obstacle is None:
         return finding
-    return Finding(finding.code, f"{finding.text} Cause: {obstacle.text} ({obstacle.code}).", obstacle.remedy)
+    return Finding(finding.code, f"{finding.text} Cause: {obstacle.text} ({obstacle.code}).", obstacle.remedy, ips=obstacle.ips)
 
 
 def service_notes(key: str, facts: Facts) -> Mapping[str, str]:
