@@ -21,7 +21,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65534, fsGroup: 65534, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: controller
-        image: localhost/metallb-py:v0.14.0
+        image: localhost/metallb-py:v0.15.0
         terminationMessagePolicy: FallbackToLogsOnError
         args: [controller, --port=9120, --log-level=info]
         env:

@@ -20,7 +20,7 @@ spec:
       - {operator: Exists, effect: NoExecute}
       containers:
       - name: speaker
-        image: localhost/metallb-py:v0.14.0
+        image: localhost/metallb-py:v0.15.0
         terminationMessagePolicy: FallbackToLogsOnError
         args: [speaker, --port=9120, --log-level=info, --traffic-steering, --fast-failover, --fast-failover-scope=All]
         env:
@@ -62,7 +62,7 @@ spec:
         - {name: bgp, mountPath: /run/bgp, readOnly: true}
       # Runs BGP and BFD for the speaker, without capabilities or API access.
       - name: bgp
-        image: localhost/metallb-py:v0.14.0
+        image: localhost/metallb-py:v0.15.0
         args: [bgp, /run/bgp/exabgp, /run/bgp/starter.sock]
         resources:
           requests: {cpu: 10m, memory: 40Mi}
