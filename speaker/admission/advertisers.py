@@ -25,10 +25,7 @@ SERVICES_PER_REQUEST: Final = 50
 PAUSE_S: Final = 0.1
 PAUSE_AFTER_ERROR_S: Final = 1.0
 _FROM_WATCH_CACHE: Final = "0"
-"""The resourceVersion that lets a list come from the watch cache.
-
-With this resource version, the API server does not have to read every object from etcd.
-"""
+"""The resourceVersion that lets the API server answer a list from its watch cache, without reading every object from etcd."""
 
 
 class AdvertiserLookup:
@@ -67,13 +64,13 @@ class AdvertiserLookup:
                 self._wake.clear()
                 continue
             try:
-                found = await self._read(keys)
+                advertisers = await self._read(keys)
             except KubeError:  # The watches report the fault, and the handover has a time limit.
                 await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                 continue
             for key in keys:
                 if key in self._asked:
-                    self._answers[key] = found.get(key, ())
+                    self._answers[key] = advertisers.get(key, ())
                     self._on_answer(self._asked.pop(key))
             await asyncio.sleep(PAUSE_S)
 
@@ -85,9 +82,9 @@ class AdvertiserLookup:
             label_selector=f"{LABEL_SERVICE_NAME} in ({names})",
             at_least=_FROM_WATCH_CACHE,
         )
-        found: defaultdict[ServiceKey | None, set[tuple[NodeName, PeerName]]] = defaultdict(set)
+        advertisers: defaultdict[ServiceKey | None, set[tuple[NodeName, PeerName]]] = defaultdict(set)
         for view in listing.items:
             status = view.document.get("status") or {}
             for peer in status.get("peers") or ():
-                found[service_of_status(view)].add((status.get("node", ""), peer))
-        return found
+                advertisers[service_of_status(view)].add((status.get("node", ""), peer))
+        return advertisers

@@ -29,13 +29,11 @@ REUSE_WINDOW_S: Final = 600.0
 
 
 class _CheckedAddress(msgspec.Struct):
-    """An IP under conflict detection. `announced_at` is when some node may have announced it."""
+    """An IP under conflict detection. `announced_at` is from when some node may have announced it; infinite if none has."""
 
     announced_at: float = math.inf
     verified: bool = False
-    """Whether this node probed or announced it, or saw it in use by a Service; otherwise `announced_at` is an
-    assumption.
-    """
+    """Whether this node probed or announced it, or saw it in use by a Service. If not, `announced_at` is only assumed."""
 
     @property
     def cleared(self) -> bool:
@@ -83,9 +81,9 @@ class ConflictState:
         return self.taken[address].mac if address in self.taken else ProbeState.PENDING
 
     def take_probe_changes(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
-        """Return and clear the changed probes: the interfaces for each IP, where none means cancel."""
-        taken, self._changed = {one: self._probes.get(one, frozenset()) for one in self._changed}, set()
-        return taken
+        """Return and clear the changed probes: the interfaces for each IP. An empty set cancels its probe."""
+        changes, self._changed = {address: self._probes.get(address, frozenset()) for address in self._changed}, set()
+        return changes
 
     def sync(self, config: Config, services: Mapping[ServiceKey, Service]) -> None:
         """Apply the pools and Services, before any decision about them.
@@ -93,15 +91,15 @@ class ConflictState:
         The IPs found at startup count as announced. So do those that a Service had before a pool with conflict detection
         contained them, as when the pool is recreated.
         """
-        known, had = self._config, self._services
+        old_config, old_services = self._config, self._services
         self._config, self._services = config, services
-        if config is known:
+        if config is old_config:
             return
         self._pools = {name: pool for name, pool in config.pools.items() if pool.conflict_detection}
-        for address in [one for one in {**self._addresses, **self.taken} if not self.covers(one)]:
+        for address in [tracked for tracked in {**self._addresses, **self.taken} if not self.covers(tracked)]:
             self._forget(address)
             self.taken.pop(address, None)
-        for service in (services if known is None else had).values():
+        for service in (services if old_config is None else old_services).values():
             for address in service.addresses:
                 if address not in self._addresses and self.covers(address):
                     self._addresses[address] = _CheckedAddress(announced_at=-math.inf)
@@ -116,44 +114,44 @@ class ConflictState:
         if address not in self._addresses:
             reused = now - self._released_at.pop(address, -math.inf) <= REUSE_WINDOW_S
             self._addresses[address] = _CheckedAddress(announced_at=-math.inf if reused else math.inf, verified=reused)
-        one = self._addresses[address]
+        checked = self._addresses[address]
         if winner == self._me and answering:
-            one.verified = True
+            checked.verified = True
             self.clear(address, now)
         elif winner == self._me:
-            if unused and not one.verified:
-                one.announced_at = math.inf
+            if unused and not checked.verified:
+                checked.announced_at = math.inf
         elif winner is not None:  # Another node announces it, now or after its own probes.
-            one.verified |= not unused
+            checked.verified |= not unused
             self.clear(address, now + CONFLICT_DETECTION_SCHEDULE.max_duration_s)
 
     def clear(self, address: IPAddress, announced_at: float) -> None:
         """Let an IP be announced without a probe."""
-        one = self._addresses[address]
-        one.announced_at = min(one.announced_at, announced_at)
+        checked = self._addresses[address]
+        checked.announced_at = min(checked.announced_at, announced_at)
         self.set_probe(address, frozenset())
 
     def handle(self, result: ProbeResult, now: float) -> None:
         """Record a probe result."""
-        on = self._probes.pop(result.address, frozenset())
-        known = self._addresses.get(result.address, _CheckedAddress())
+        interfaces = self._probes.pop(result.address, frozenset())
+        checked = self._addresses.get(result.address, _CheckedAddress())
         if result.replies:
             taken_count = len(self.taken.keys() | {result.address})
             wait_s = min(REPROBE_AFTER_S * taken_count, REPROBE_AFTER_MAX_S)
-            self.taken[result.address] = ForeignOwner(result.replies[0].mac, on, now + wait_s)
+            self.taken[result.address] = ForeignOwner(result.replies[0].mac, interfaces, now + wait_s)
         else:
             self.taken.pop(result.address, None)
-            known.announced_at, known.verified = now, True
+            checked.announced_at, checked.verified = now, True
 
     def tick(self, now: float) -> None:
         """Reprobe the IPs in use by foreign hosts."""
-        for address, one in self.taken.items():
-            if one.reprobe_at <= now:
-                self.set_probe(address, one.interfaces)
+        for address, owner in self.taken.items():
+            if owner.reprobe_at <= now:
+                self.set_probe(address, owner.interfaces)
 
     def wake_at(self) -> float | None:
         """When tick() is due next; None if there is no conflict."""
-        return min((one.reprobe_at for address, one in self.taken.items() if address not in self._probes), default=None)
+        return min((owner.reprobe_at for address, owner in self.taken.items() if address not in self._probes), default=None)
 
     def set_probe(self, address: IPAddress, on: frozenset[InterfaceName]) -> None:
         """Set the interfaces on which an IP is probed; none cancels probing."""
@@ -164,9 +162,12 @@ class ConflictState:
                 del self._probes[address]
 
     def release(self, address: IPAddress, now: float, *, revoked: bool) -> None:
-        """Record that an IP has lost its last Service. One `revoked` before any announcement may belong to a foreign host."""
-        one = self._addresses.get(address, _CheckedAddress())
-        if one.announced_at <= now and (one.verified or not revoked):
+        """Record that an IP has lost its last Service. If it was announced, it needs no probe for REUSE_WINDOW_S.
+
+        `revoked` says that the Service's conditions show no announcement. The IP may then belong to a foreign host.
+        """
+        checked = self._addresses.get(address, _CheckedAddress())
+        if checked.announced_at <= now and (checked.verified or not revoked):
             self._released_at[address] = now
         self._forget(address)
         while now - next(iter(self._released_at.values()), now) > REUSE_WINDOW_S:

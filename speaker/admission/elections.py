@@ -1,7 +1,4 @@
-"""The election results of all Services on one IP, indexed so that checking the IP costs the same however many there are.
-
-Pure.
-"""
+"""The election results of all Services on one IP, indexed so that many Services cost no more to check than one. Pure."""
 
 from __future__ import annotations
 
@@ -82,6 +79,8 @@ class Elections:
 
 
 class _Index:
+    """The elections on a shared IP by their outcome, and how many of those won here use each set of interfaces."""
+
     def __init__(self, ip: IPAddress) -> None:
         self._ip = ip
         self.with_endpoints: dict[ServiceKey, Decision] = {}

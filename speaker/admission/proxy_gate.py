@@ -37,7 +37,8 @@ The count is enough, because kube-proxy also answers 503 while it lags in the ot
 class _GroupWait:
     """The wait for kube-proxy of a group of Services that share IPs.
 
-    It ends at the `latest` deadline. A group that `has_unasked` Services has not started to wait.
+    It ends at the `latest` deadline. `has_unasked` says that polling has yet to start for one of the Services,
+    and `asked` that ask_about_group() has started it for all.
     """
 
     latest: float = 0.0
@@ -48,7 +49,8 @@ class _GroupWait:
 class ProxyGate:
     """Polls the local kube-proxy until it serves a Service, so that the announcement can wait for that.
 
-    Keep run() running. `own_ips` returns the node's addresses; `has_proxy`, whether a closed port means that it is behind.
+    Keep run() running. `own_ips` returns the node's addresses. `has_proxy` returns whether the node has a kube-proxy:
+    only then does a closed health port mean that kube-proxy has yet to program the Service.
     """
 
     def __init__(
@@ -74,10 +76,7 @@ class ProxyGate:
         self._wake = asyncio.Event()
         self._boot_deadline = 0.0
         self._waits: WeakKeyDictionary[Group, _GroupWait] = WeakKeyDictionary()
-        """A cache of each group's wait for kube-proxy.
-
-        Each Service of a group needs this. It is cleared whenever a deadline is set.
-        """
+        """A cache of each group's wait, which each of its Services asks for. It is cleared whenever a deadline is set."""
 
     def deadline(self, service: Service, ip: IPAddress) -> float:
         """Return until when to wait for kube-proxy; 0 if it serves the Service."""
@@ -107,7 +106,7 @@ class ProxyGate:
         group = sharing.linked_group(service, world)
         if self._wait_of(group).asked:
             return
-        for sharer in self._served_here(group):
+        for sharer in self._proxy_dependents(group):
             self.ask(sharer)
         self._wait_of(group).asked = True
 
@@ -115,7 +114,7 @@ class ProxyGate:
         if group in self._waits:
             return self._waits[group]
         wait = _GroupWait()
-        for sharer in self._served_here(group):
+        for sharer in self._proxy_dependents(group):
             known = self._deadlines.get(sharer.key, {})
             for ip in sharer.addresses:
                 deadline = self.deadline(sharer, ip)
@@ -126,10 +125,10 @@ class ProxyGate:
             self._waits[group] = wait
         return wait
 
-    def _served_here(self, group: Group) -> list[Service]:
-        return [sharer for sharer in group.services if self._concerns(sharer)]
+    def _proxy_dependents(self, group: Group) -> list[Service]:
+        return [sharer for sharer in group.services if self._depends_on_proxy(sharer)]
 
-    def _concerns(self, service: Service) -> bool:
+    def _depends_on_proxy(self, service: Service) -> bool:
         has_local_endpoint = bool(service.health_port) and self._me in service.ready_nodes
         return has_local_endpoint or bool(service.former_health_port)
 
@@ -149,14 +148,14 @@ class ProxyGate:
         return self._boot_deadline
 
     def follow(self, key: ServiceKey, service: Service | None) -> None:
-        """Drop kube-proxy's cached answers if the Service has no lasting endpoint here, or if they predate its start."""
+        """Forget outdated answers: this Service's if it has no lasting endpoint here, and all from before kube-proxy ran."""
         if self._presumed and self._has_proxy():
             for presumed in sorted(self._presumed):
                 for ip in self._deadlines.get(presumed, ()):
                     self._on_ready(ip)  # Whoever needs the answer asks again.
                 self._forget(presumed)
             self._waits.clear()
-        if service is None or not self._concerns(service) or self._me in service.terminating_nodes:
+        if service is None or not self._depends_on_proxy(service) or self._me in service.terminating_nodes:
             self._forget(key)
         if service is None or self._me not in service.ready_nodes or self._me in service.terminating_nodes:
             self._served_as_cluster.discard(key)

@@ -70,7 +70,7 @@ class RouteAdmission:
         return after
 
     def _advertised(self, world: World) -> dict[IPAddress, bool]:
-        """Return this snapshot's cache of whether any Service on a shared IP advertises it. Each of them needs to know."""
+        """Return this snapshot's cache of whether each shared IP is advertised for any of its Services."""
         return memo.table(self._memo_owner, world)
 
     def _admit(
@@ -107,6 +107,7 @@ class RouteAdmission:
         self._advertisers.forget(key)
 
     def _start(self, service: Service, wanted: BgpDecision, world: World) -> BgpDecision:
+        """Decide on a Service that is not advertised yet: return `wanted`, or no route while it must wait."""
         now = self._now()
         proxy_deadline = self._proxy_gate.group_deadline(service, world)
         if world.join_wait:
@@ -135,10 +136,11 @@ class RouteAdmission:
         return BgpDecision(service.key, (), verdict.reason, verdict.detail)
 
     def _continue(self, service: Service, before: BgpDecision, wanted: BgpDecision, world: World) -> BgpDecision:
+        """Decide on a Service that is advertised: return `wanted`, or the routes of `before` while the withdrawal must wait."""
         now = self._now()
         deadline = self._handover_deadlines.get(service.key, now + HANDOVER_WAIT_S)
         successor = None
-        if service.health_port and world.me in service.ready_nodes:  # No node waits for kube-proxy otherwise.
+        if service.health_port and world.me in service.ready_nodes:  # Only a Local Service with an endpoint here awaits one.
             successor = successors.awaited(service, before, wanted, world, self._advertisers.answer(service.key))
         lacks_endpoints = wanted.reason in {Reason.NO_READY_ENDPOINT, Reason.NO_LOCAL_ENDPOINT}
         facts = Facts(

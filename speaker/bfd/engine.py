@@ -44,7 +44,7 @@ _DEFAULT_VRF_INDEX = 0
 class BfdEngine:
     """Runs this node's BFD sessions on UDP sockets.
 
-    Call start(), then apply() for each change, then shutdown() and close().
+    Call start(), then apply() for each change, then wait_for_sessions_to_end() and close().
     """
 
     def __init__(self, on_report: Callable[[SessionChanged | Forget], None], on_fault: Callable[[BfdPath, str], None]) -> None:

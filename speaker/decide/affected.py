@@ -19,10 +19,7 @@ from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.world import Cluster, Service, TrafficPolicy
 
 TOUCHED_MAX: Final = 32
-"""The most changed nodes that are handled incrementally.
-
-With more changed nodes, deciding everything again is about as cheap.
-"""
+"""The most changed nodes that are handled incrementally. With more, deciding everything again is about as cheap."""
 
 
 class NodeChanges(msgspec.Struct, frozen=True):
@@ -49,11 +46,12 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
         touched.update(name for name, node in after.nodes.items() if before.nodes.get(name) != node)
     demoted = penalties.demoted(before) | penalties.demoted(after)
     touched.update(name for name in demoted if before.health.get(name) != after.health.get(name))
-    touched.update(name for name, _ in _away(before) ^ _away(after))
+    touched.update(name for name, _ in _stopping_speakers(before) ^ _stopping_speakers(after))
     touched.update(name for name, _ in _sessions(before) ^ _sessions(after))
     touched.update(before.may_advertise ^ after.may_advertise)
     touched.update(before.crashed ^ after.crashed)
     touched.update(before.restarting ^ after.restarting)
+    # For each subnet with a pool, the nodes that have no address in it.
     outside_before = penalties.partial_subnets(before)
     outside_after = penalties.partial_subnets(after)
     if outside_before != outside_after:
@@ -99,7 +97,7 @@ def _lacking(node: NodeName, outside: Mapping[Network, frozenset[NodeName]]) -> 
     return {network for network, nodes in outside.items() if node in nodes}
 
 
-def _away(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
+def _stopping_speakers(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
     return {(node, health.restart.stopping) for node, health in cluster.health.items() if health.restart.is_away}
 
 
@@ -111,6 +109,7 @@ def _sessions(cluster: Cluster) -> set[tuple[NodeName, object]]:
 
 
 def _without(outside: Mapping[Network, frozenset[NodeName]], nodes: set[NodeName]) -> Mapping[Network, frozenset[NodeName]]:
+    """Return the nodes outside each subnet, except `nodes`. As in partial_subnets(), it is empty if no subnet has any."""
     rest = {network: names - nodes for network, names in outside.items()}
     return rest if any(rest.values()) else {}
 
@@ -122,6 +121,7 @@ def may_change(decision: Decision, service: Service, touched: frozenset[NodeName
         return True
     if service.policy is TrafficPolicy.LOCAL:
         return not touched.isdisjoint(service.ready_nodes)
+    # A touched node enters the ranking if that has room, if its last node may have a penalty, or by a lower hash.
     if len(ranking) < NAMED_MAX or ranking[-1] in demoted:
         return True
     address = decision.addresses[0]

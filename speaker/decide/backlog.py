@@ -38,7 +38,7 @@ class Changes(msgspec.Struct, frozen=True):
 
     `services` were added, updated or deleted. `lost` are nodes that are no longer candidates. With `all_services` any decision
     may change; with `own_services`, those that this node won (its interfaces or its permission to announce changed). `touched`
-    nodes have returned or may rank differently, and `demoted` are then all that may have a penalty; see affected.py.
+    nodes have returned or may rank differently. With those, `demoted` lists all nodes that may have a penalty (affected.py).
     """
 
     services: frozenset[ServiceKey] = frozenset()
@@ -110,12 +110,12 @@ class Backlog:
                 taken.append(key)
         return tuple(taken)
 
-    def _put(self, rank: int, keys: Iterable[ServiceKey]) -> None:
+    def _put(self, priority: int, keys: Iterable[ServiceKey]) -> None:
         for key in keys:
             before = self._queue_of.get(key)
             if before is not None:
-                if before <= rank:
+                if before <= priority:
                     continue
                 del self._queues[before][key]
-            self._queue_of[key] = rank
-            self._queues[rank][key] = None
+            self._queue_of[key] = priority
+            self._queues[priority][key] = None

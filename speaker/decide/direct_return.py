@@ -47,9 +47,9 @@ class Shares(msgspec.Struct, frozen=True, dict=True, weakref=True):
     routed: bool = False
     """Whether a BGP router sends the IP's packets to any node."""
     announced: bool = False
-    """Whether layer 2 announces such an IP too. The announcing node is then one more node at which its packets arrive."""
+    """Whether layer 2 announces a `routed` IP too. The announcing node is then one more node at which its packets arrive."""
     router_waits: bool = False
-    """Whether that router has no BFD, and so keeps sending to a silent node for its hold time, unless others outbid that."""
+    """Whether the router keeps sending to a silent node for its hold time, because there is no BFD and no route failover."""
     survives_rehash: bool = False
     """Whether every node that the router may choose forwards by these shares."""
 
@@ -102,7 +102,7 @@ def obstacle(service: Service, announcer: NodeName, world: World) -> str:
 def shares(service: Service, address: IPAddress, announcer: NodeName, world: World) -> Shares:
     """Return how a layer 2 IP's connections are divided among the nodes. Call it only if obstacle() finds none."""
     health = world.cluster.health
-    fit = as_good_as(announcer, service, world)
+    as_good_as_announcer = as_good_as(announcer, service, world)
     steering_facts = _steering_facts(world.cluster)
     segment = _segment(address, announcer, world)
     group = sharing.group_of(service, world)
@@ -110,16 +110,16 @@ def shares(service: Service, address: IPAddress, announcer: NodeName, world: Wor
     endpoints = served.endpoints
 
     def objection(node: NodeName) -> str:
-        own = health.get(node, NodeHealth())
+        node_health = health.get(node, NodeHealth())
         if node in served.lacking:
             return f"it has no ready endpoint of {served.lacking[node]}, which shares the IP"
-        if node not in fit and own.preempt_delay is not None:
-            return f"it is in its {own.preempt_delay}"
-        if node not in fit:
+        if node not in as_good_as_announcer and node_health.preempt_delay is not None:
+            return f"it is in its {node_health.preempt_delay}"
+        if node not in as_good_as_announcer:
             return "it is down, unhealthy, excluded or not selected"
-        if own.steers is not Steers.READY:
-            return "its speaker is starting" if own.steers is Steers.LOADING else "its speaker does not steer"
-        in_subnet = node == announcer or (segment is not None and own.address_in(segment) is not None)
+        if node_health.steers is not Steers.READY:
+            return "its speaker is starting" if node_health.steers is Steers.LOADING else "its speaker does not steer"
+        in_subnet = node == announcer or (segment is not None and node_health.address_in(segment) is not None)
         if in_subnet:
             return ""
         share_link = _is_on_link(node, address, world.cluster) and _is_on_link(announcer, address, world.cluster)

@@ -6,10 +6,7 @@ from typing import Final
 from config.rules import OWN_PREFIX
 
 ANNOTATION: Final = f"{OWN_PREFIX}fast-failover"
-"""The Service annotation for fast failover.
-
-With "false" a Service opts out, and with "true" it includes Pods that have state.
-"""
+"""The Service annotation for fast failover: "false" opts out, and "true" includes the Service's stateful Pods."""
 
 
 class Scope(StrEnum):

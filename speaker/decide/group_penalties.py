@@ -33,7 +33,7 @@ MAY_SHUT_DOWN_PENALTY = 0.375
 """The node's speaker was told to stop, so its host may be shutting down. A terminating Pod is certain to stop, which is
 worse."""
 _DEGRADED_BESIDE_TERMINATING = 0.4375
-"""The penalty of a degraded node beside terminating Pods. It probably still forwards, while those are certain to stop."""
+"""Replaces a degraded node's penalty while some node's Pods terminate. It probably still forwards, but they will stop."""
 
 
 def penalties_of(group: Group, world: World) -> Penalties:

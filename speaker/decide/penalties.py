@@ -74,6 +74,7 @@ def explain(services: Iterable[Service], world: World, node: NodeName) -> str:
 
 
 def _findings(services: Iterable[Service], world: World) -> Iterator[tuple[NodeName, IPAddress, Penalty, object]]:
+    """Yield each health penalty for these Services' IPs, as (node, IP, penalty, cause). The cause is a Fault or a text."""
     cluster = world.cluster
     for sharer in services:
         match = election.match_advertisements(sharer, cluster)
@@ -90,7 +91,7 @@ def _findings(services: Iterable[Service], world: World) -> Iterator[tuple[NodeN
 
 
 def _in_other_subnets(address: IPAddress, match: Match, cluster: Cluster) -> frozenset[NodeName]:
-    """Return the nodes that lack the IP's subnet while others have it. Named interfaces and preferred nodes need no address."""
+    """Return the nodes that lack the IP's subnet while others have it, except preferred ones; none if interfaces are named."""
     outside = [nodes for network, nodes in partial_subnets(cluster).items() if address in network]
     if not outside or any(advertisement.interfaces for advertisement in match.advertisements):
         return frozenset()
@@ -105,11 +106,11 @@ def _faulty(cluster: Cluster) -> tuple[NodeName, ...]:
 
 @lru_cache(maxsize=2)
 def partial_subnets(cluster: Cluster) -> Mapping[Network, frozenset[NodeName]]:
-    """Return the nodes outside each subnet that has a pool; empty if there are none at all."""
+    """Return, for each subnet that has a pool, the nodes without an address in it; empty if no subnet has such a node."""
     inside: dict[Network, set[NodeName]] = {}
     for node, health in cluster.health.items():
         for address in health.addresses:
             inside.setdefault(address.network, set()).add(node)
-    known = frozenset(node for node, health in cluster.health.items() if len(health.addresses) < ADDRESSES_MAX)
-    outside = {network: known - nodes for network, nodes in inside.items() if has_pool(network, cluster.config)}
+    fully_listed = frozenset(node for node, health in cluster.health.items() if len(health.addresses) < ADDRESSES_MAX)
+    outside = {network: fully_listed - nodes for network, nodes in inside.items() if has_pool(network, cluster.config)}
     return outside if any(outside.values()) else {}

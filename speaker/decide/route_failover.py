@@ -14,11 +14,11 @@ class Kept(IntFlag):
     """Why a router would keep a node's routes after the node's death. The values are in health reports."""
 
     NOT = 0
-    """It has none with route failover, or BFD makes it drop them."""
+    """The router has no route with route failover from the node, or BFD makes it drop them."""
     WITHOUT_BFD = 1
-    """It waits for the hold time."""
+    """The session has no working BFD, so the router waits for the hold time."""
     FOR_RESTART = 2
-    """It has agreed to graceful restart."""
+    """The router has agreed to graceful restart."""
     ANYWAY = WITHOUT_BFD | FOR_RESTART
     """What is assumed of a node that does not know, or does not say."""
 

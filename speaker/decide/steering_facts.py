@@ -24,15 +24,15 @@ class SteeringFacts(msgspec.Struct, frozen=True, array_like=True):
     """What a node publishes about its ability to serve forwarded packets."""
 
     has_tunnel: bool = False
-    """Whether it has set up its end, and so should answer tests."""
+    """Whether it has set up its end of the tunnel, and so should answer tests through it."""
     unnumbered: tuple[int, ...] = ()
-    """The pool ranges that arrive on a link where it has no address."""
+    """The range_ids() of the pool ranges whose traffic arrives on a link where the node has no address."""
     unrouted: tuple[int, ...] = ()
     """The IP versions in which it cannot reply to a client behind a router."""
     unplugged: tuple[int, ...] = ()
     """The subnet_id() of the subnets on its links without carrier."""
     conntrack_full: bool = False
-    """Whether that explains the node's NotForwarding. It then drops new connections, but still serves the open ones."""
+    """Whether a full conntrack table explains its NotForwarding. It then drops new connections, but serves the open ones."""
 
     def is_unplugged(self, subnets: Iterable[Network]) -> bool:
         """Return whether the node's link in one of these subnets is dead."""

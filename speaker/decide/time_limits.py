@@ -28,13 +28,14 @@ KEEP_UDP_FLOWS_S: Final = PAUSE_S + 1.0
 HANDOVER_WAIT_S: Final = 10.0
 """How long a node that still serves an IP waits for its successor. A Pod's `preStop` sleep should be as long."""
 READY_WAIT_S: Final = HANDOVER_WAIT_S - 3.0
-"""How long the successor may wait until it is known to serve. With a last health check, it ends before the other gives up."""
+"""How long the successor may wait until it can serve. Even with a last health check, that is less than HANDOVER_WAIT_S."""
 
 # A node's return costs nothing.
 
 PREEMPT_DELAY_S: Final = 35
-"""How long a booted node waits. A Pod that has dialed the API server before kube-proxy had rules hangs for 30 s, and may be
-ready.
+"""How long a booted node waits before it takes IPs back.
+
+A Pod that has dialed the API server before kube-proxy had rules hangs for 30 s, although it may be ready.
 """
 
 # A dead node is found before Kubernetes finds it.

@@ -69,11 +69,11 @@ def _is_source(service: Service) -> bool:
 
 def _nodes(source: Service, target: Service) -> frozenset[NodeName] | None:
     """Return the nodes that can serve both Services of an `lbctl handover`; None if any node can."""
-    places = [frozenset(one.ready_nodes) for one in (source, target) if one.policy is TrafficPolicy.LOCAL]
-    if not places:
+    endpoint_nodes = [frozenset(service.ready_nodes) for service in (source, target) if service.policy is TrafficPolicy.LOCAL]
+    if not endpoint_nodes:
         return None
-    if both := frozenset.intersection(*places):
+    if both := frozenset.intersection(*endpoint_nodes):
         return both
     assert source.transfer is not None
-    first = target if source.transfer.role is TransferRole.LEAVES else source
-    return frozenset(first.ready_nodes) if first.policy is TrafficPolicy.LOCAL else None
+    holder = target if source.transfer.role is TransferRole.LEAVES else source
+    return frozenset(holder.ready_nodes) if holder.policy is TrafficPolicy.LOCAL else None

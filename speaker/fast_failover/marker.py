@@ -51,7 +51,7 @@ def _conditions(pod: Pod) -> list[tuple[str, str]]:
 
 
 async def check_permission(client: KubeClient, namespace: str) -> None:
-    """Raise Forbidden unless Pod statuses may be patched. No Pod can have the name that is tried."""
+    """Raise Forbidden unless Pod statuses may be patched. The test changes nothing, because no Pod can be named "-"."""
     with suppress(NotFound):
         await client.patch(resources.PODS, "-", {}, namespace=namespace, subresource="status")
 
@@ -83,9 +83,9 @@ class Marker:
 
         A failed request affects only its own Pod or namespace.
         """
-        ours = self._selection.affected(cached, Scope.LOAD_BALANCER)
-        await self._mark_behind(ours, scope)
-        others = self._selection.affected(cached, scope) - ours
+        load_balancers = self._selection.affected(cached, Scope.LOAD_BALANCER)
+        await self._mark_behind(load_balancers, scope)
+        others = self._selection.affected(cached, scope) - load_balancers
         if len(others) > CONCURRENCY:
             routed = await routed_services(self._client)
             routed_or_annotated = {key for key in others if key in routed or self._selection.opts_in(key)}

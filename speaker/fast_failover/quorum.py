@@ -23,10 +23,7 @@ from speaker.gossip.hosts.host_watch import CHECKERS, FRESH_S, LINGER_S, TURN_S,
 from speaker.gossip.messages import HostState, Vote
 
 DEAD_NODES_MAX: Final = 3
-"""The most dead nodes that fast failover acts on.
-
-More silent hosts at once point to a network fault, which is left to Kubernetes.
-"""
+"""The most dead nodes that fast failover acts on. More at once point to a network fault, which is left to Kubernetes."""
 
 
 class Mark(msgspec.Struct, frozen=True):
@@ -70,8 +67,8 @@ class Quorum:
     Call tick() after every input, after every tick of `hosts`, and at wake_at().
 
     `speaker_nodes` returns the nodes with a speaker Pod according to the API server, or None while that is unknown. They all
-    count towards the size of the cluster, so one side of a long partition never becomes a majority. `patient` returns whether a
-    pause must mark no Pod at all.
+    count towards the size of the cluster, so one side of a long partition never becomes a majority. `patient` returns whether
+    no Pod at all may be marked while the node may only be paused.
     """
 
     def __init__(
@@ -83,7 +80,7 @@ class Quorum:
         self._speaker_nodes = speaker_nodes
         self._patient = patient
         self._incidents: dict[NodeName, _Incident] = {}
-        self._votes: dict[NodeName, dict[NodeName, tuple[Vote, float]]] = {}
+        self._votes: dict[NodeName, dict[NodeName, tuple[Vote, float]]] = {}  # Lost node → voter → (vote, arrival time).
         self._marking: _Incident | None = None
         self._coordinator_names: list[NodeName] = []
         self._coordinators_chosen_from: frozenset[NodeName] = frozenset()
@@ -248,8 +245,8 @@ class Quorum:
     def _is_due(self, vote: Vote, incident: _Incident, now: float) -> bool:
         """Return whether to send this vote on a missing host now.
 
-        A speaker votes after each probe of its own. Another speaker's probe result is sent if it says, or said, that the host
-        is silent.
+        A speaker votes after each probe of its own. On another speaker's probe result, it votes if that finds the host
+        silent, or changes a vote that it has already sent.
         """
         watch = incident.watch
         finding_is_stale = now - watch.checked_at > self._hosts.fresh_s

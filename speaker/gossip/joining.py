@@ -32,12 +32,12 @@ ANSWERS_NEEDED = 3
 AFTER_ANSWER_S = 1.0
 """How long to keep contacting further Pods after the first answer."""
 ALONE_S = 3.0
-"""How long no other speaker Pod must be listed before this speaker assumes that it is alone, and no member must have joined
-before the membership counts as settled."""
+"""After this long without another speaker Pod, this speaker assumes that it is alone.
+After this long without a new member, the membership counts as settled."""
 JOIN_WAIT_MAX_S = 15.0
 """The longest that unresponsive Pods can hold back announcements."""
 OTHERS_OFF_WAIT_S = 0.5
-"""That limit if the other nodes may be off. A running speaker answers within milliseconds."""
+"""Replaces JOIN_WAIT_MAX_S if the other nodes may be off. A running speaker answers within milliseconds."""
 SETTLE_S = 0.05
 """How long to wait for concurrent attempts after the first answer, which may come from a new speaker."""
 RETRY_S = 1.0
@@ -87,7 +87,7 @@ class JoinPhase(Enum):
     HELD = auto()
     """It must not announce IPs yet."""
     RELEASED = auto()
-    """It may, but the membership still grows."""
+    """It may announce, but the membership still grows."""
     SETTLED = auto()
 
 
@@ -110,7 +110,7 @@ class JoinState:
         """The Pods contacted in this round."""
         self._answers = 0
         self._lost_at: dict[NodeName, float] = {}
-        self._has_lost = False
+        self._has_ever_lost_member = False
         self._forming = False
         self._search = True
         self._most_members = 1
@@ -165,7 +165,7 @@ class JoinState:
     ) -> list[Effect]:
         """Set the members, this one included. The cluster is `forming` while none of them announces.
 
-        In a majority, only the speakers that `search` contact Pods that are no members, so that not all call a dead node.
+        Without `search`, a speaker in a majority leaves missing Pods to the others, so that not all contact a dead node.
         """
         self._forming = forming
         self._search = search
@@ -238,14 +238,14 @@ class JoinState:
 
     def _next_batch(self, now: float) -> list[Effect]:
         """Return join attempts for a few speaker Pods that have not been tried in this round."""
-        left = [address for address in self._missing() if address not in self._contacted]
+        untried = [address for address in self._missing() if address not in self._contacted]
         free_sockets = max(0, IN_FLIGHT_MAX - len(self._in_flight))
         room = min(SEEDS, free_sockets)
-        if len(left) <= room:
-            chosen = tuple(sorted(left, key=int))
+        if len(untried) <= room:
+            chosen = tuple(sorted(untried, key=int))
             self._next_batch_at = None
         else:
-            chosen = tuple(self._rng.sample(left, room))
+            chosen = tuple(self._rng.sample(untried, room))
             self._next_batch_at = now + BATCH_INTERVAL_S
         self._in_flight.update(chosen)
         self._contacted.update(chosen)
@@ -273,7 +273,7 @@ class JoinState:
         Some may have started meanwhile.
         A member can return by a mere ping, and the watch on the Pods may resume much later.
         """
-        was_alone = self._has_lost and len(self._members) == 1
+        was_alone = self._has_ever_lost_member and len(self._members) == 1
         if not was_alone:
             return []
         pods = self._others or {}
@@ -283,7 +283,7 @@ class JoinState:
     def _change_members(self, names: frozenset[NodeName], now: float) -> None:
         lost = self._members - names
         self._members = names
-        self._has_lost |= bool(lost)
+        self._has_ever_lost_member |= bool(lost)
         # Growth must not hold back announcements for ever.
         waited_too_long = self._listed_since is not None and now >= self._listed_since + 2 * JOIN_WAIT_MAX_S
         may_wait = self.phase is JoinPhase.RELEASED or (self.phase is JoinPhase.HELD and not waited_too_long)
@@ -308,7 +308,7 @@ class JoinState:
 
     def _is_searching(self, now: float) -> bool:
         """Return whether this speaker has lost members, either recently or so many that it may be the one cut off."""
-        may_be_cut_off = self._has_lost and not self._is_majority()
+        may_be_cut_off = self._has_ever_lost_member and not self._is_majority()
         return self._recently_lost(now) or may_be_cut_off
 
     def _pause_s(self, now: float) -> float:

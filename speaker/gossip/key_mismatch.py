@@ -23,8 +23,8 @@ class KeyMismatches:
 
     def __init__(self, me: NodeName) -> None:
         self._me = me
-        self._refused: set[IPAddress] = set()
-        self._nodes: dict[IPAddress, NodeName] = {}
+        self._refused: set[IPAddress] = set()  # The running join attempts that got an undecryptable reply.
+        self._nodes: dict[IPAddress, NodeName] = {}  # The speakers with another key, by Pod IP.
         self._reported: frozenset[NodeName] = frozenset()
 
     @property

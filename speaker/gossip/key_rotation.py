@@ -20,7 +20,7 @@ CHECK_S: Final = 5.0
 KEYS_MAX: Final = 32
 """The size limit of the keyring.
 
-Two keys for each value of the Secret. A member that misses a ping is sent one copy per key.
+Each value of the Secret adds two keys, and a member that misses a ping is sent one copy per key.
 """
 REMEDY: Final = "restart the speakers to revoke earlier keys"
 
@@ -36,7 +36,7 @@ class KeyRotation:
         self._file = file
         self._secrets = secrets
         self._log = log
-        self._followed: list[str] = []
+        self._secret_names: list[str] = []
         self._full = False
 
     async def run(self) -> None:
@@ -51,9 +51,9 @@ class KeyRotation:
         with contextlib.suppress(OSError):  # The keys in use stay.
             mounted = self._file.read_bytes()
             self._add(mounted)
-            if not self._followed:
-                self._followed = [name for name, value in values.items() if value == mounted]
-        for name in self._followed:
+            if not self._secret_names:
+                self._secret_names = [name for name, value in values.items() if value == mounted]
+        for name in self._secret_names:
             self._add(values.get(name, b""))
 
     def _add(self, secret: bytes) -> None:

@@ -8,7 +8,7 @@ from speaker.decide.peer_table import PeerEvent, PeerTable
 
 
 def record(event: effects.MemberEvent, peers: PeerTable, now: float) -> bool:
-    """Apply a memberlist event to the PeerTable; return whether the members have changed, or whether all run metallb-py."""
+    """Apply a memberlist event to the PeerTable; return whether the members or `all_ours` have changed."""
     before = (len(peers.members), peers.all_ours)
     match event:
         case effects.Joined(member=member) | effects.Updated(member=member):

@@ -58,7 +58,10 @@ class ShutdownNotice(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.meta
 
 
 class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", tag="lb.metallb-py.io/host-vote/v1"):
-    """What `voter` knows about the host of `node`, for fast failover."""
+    """What `voter` knows about the host of `node`, for fast failover.
+
+    `marking` says that the voter is setting the node's Pods not ready, and `handled` that some speaker has finished that.
+    """
 
     voter: NodeName
     node: NodeName
@@ -68,7 +71,7 @@ class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", ta
 
 
 SharedSample: TypeAlias = tuple[str, bool, bool]
-"""What endpoint avoidance has learned from a Pod: the fields of its Sample in order, with the Nature by name."""
+"""A Pod's Sample (steering/avoidance/replaceable/workload_samples.py), as (name of its nature, has_owner, is_stateless)."""
 SharedSamples: TypeAlias = Mapping[ServiceKey, Mapping[str, SharedSample]]
 """The samples of some Services, each by the name of its Pod."""
 

@@ -9,7 +9,7 @@ A member that loses most of the cluster at once, or loses a member while it hear
     REJOINING   held       the other members have had time to answer
     MINORITY    allowed    most members are back, or another one is lost
 
-The return of all lost members ends every state. partition_monitor.py carries out the effects, and plan.py respects `isolation`.
+The return of all lost members ends every state. partition_monitor.py does the I/O; decide/admission.py obeys `isolation`.
 docs/development/layer2.md says which other guards against a split brain apply when.
 """
 
@@ -23,12 +23,9 @@ RETRY_S = 1.0
 """The pause after a failed read of the Node."""
 REJOIN_S: Final = 1.0
 REJOIN_AFTER_OUTAGE_S: Final = 10.0
-"""The wait if this node has seen the network fail: after a switch reboot, the other nodes' ports may come up later."""
+"""How long REJOINING lasts if this node saw the network fail: after a switch reboot, other ports may come up later."""
 UNRELATED_DEATH_S: Final = 30.0
-"""The age from which a death is unrelated to a partition.
-
-A member that died this long before an isolation was not lost with it. It may be switched off for good.
-"""
+"""A member that died this long before an isolation was not lost in that partition. It may be switched off for good."""
 
 
 class GuardState(Enum):

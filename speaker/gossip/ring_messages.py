@@ -1,5 +1,6 @@
 """The two memberlist messages by which speakers learn which nodes have connections to an IP.
 
+An IP's connections hash into buckets. A node that has lost a bucket "drains" it: it still serves its open connections.
 A RingQuery is sent in three situations, and the recipient replies with a RingAnswer:
 
     join query   the sender takes buckets over, and loads no rules until it knows who has connections in them

@@ -58,9 +58,7 @@ class SpeakerInfos:
         self._peers = peers
         self._infos: dict[NodeName, SpeakerInfo] = {}
         self.present_at_start: Container[NodeName] = ()
-        """The members when this speaker began to announce. A broadcast reaches only some, so their first message may come any
-        time.
-        """
+        """The members when this speaker began to announce. A late first message from one of them is no sign of a partition."""
         self.healed_partitions = 0
         """How often a member turned out to have been alive behind a partition."""
         self.announcing = False

@@ -38,8 +38,8 @@ class StickyTable:
 
     def __init__(self, me: NodeName) -> None:
         self.me = me
-        self._taken: dict[IPAddress, int] = {}
-        self._since: dict[IPAddress, float] = {}  # Sorted by time, since all entries wait equally long.
+        self._taken: dict[IPAddress, int] = {}  # The takeover count of each IP.
+        self._since: dict[IPAddress, float] = {}  # Since when this node is preferred for each IP, oldest first.
         self.announcers: Mapping[IPAddress, NodeName] = MappingProxyType({})
 
     def take(self, addresses: Iterable[IPAddress]) -> Sequence[bytes]:

@@ -83,8 +83,8 @@ class Damper:
     ) -> tuple[Fault, ...]:
         """Return the faults to publish. Those that all other nodes have too, `everywhere`, get no hold-down.
 
-        Lost carrier counts after `carrier_delay_s` in contact with the others. A node that is `cut_off` cannot know whether all
-        have the fault, and if they have not, they declare it dead anyway.
+        Lost carrier counts only after `carrier_delay_s`, and that delay restarts while the node is `cut_off`. It then cannot
+        know whether all nodes have the fault, and if they have not, they declare it dead anyway.
         """
         if cut_off or self._was_cut_off:
             self._raises_at.clear()

@@ -42,7 +42,10 @@ class GatewayFaults:
         self._worse_since: dict[Fault, float] = {}
 
     def update(self, states: States, others: Collection[Mapping[int, bool]], now: float) -> None:
-        """Update `failing`: the gateways that do not answer this node, although other nodes report better results."""
+        """Update `failing`: the gateways that do not answer this node, although other nodes report better results.
+
+        `others` has the result of published() on each other node.
+        """
 
         def is_worse(fault: Fault) -> bool:
             gateway_id = _id(fault)

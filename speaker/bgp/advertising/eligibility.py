@@ -150,5 +150,5 @@ def peers_of_node(cluster: Cluster, node: NodeName) -> tuple[Peer, ...]:
 
 @lru_cache(maxsize=4)
 def _peers_by_node(_cluster: Cluster) -> dict[NodeName, tuple[Peer, ...]]:
-    """Return the cache of peers_of_node(). There may be a BGPPeer for each node."""
+    """Return one snapshot's cache for peers_of_node(), whose search is slow if each node has its own BGPPeer."""
     return {}

@@ -1,7 +1,7 @@
 """Judges why a router would keep this node's routes if the node died now. No I/O.
 
 Only the node itself knows which routes it has sent, and whether its BFD is up. So it publishes the result in its health report,
-and the others outbid it by the last one that they have heard (outbidding.py).
+and after its death, the others decide by its last report whether to outbid its routes (outbidding.py).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def kept_by_router(session: NeighborState, *, has_routes: bool, has_bfd: bool, i
 
 
 class KeptRoutes:
-    """The reasons to publish: each at once, and until SETTLE_S after its end. Call update() also at `wake_at`."""
+    """Keeps each reason published from when it applies until SETTLE_S after its end. Call update() also at `wake_at`."""
 
     def __init__(self) -> None:
         self._ends_at: dict[Kept, float] = {}

@@ -54,7 +54,7 @@ def with_shared_endpoints(service: Service, world: World) -> Service:
         nodes_without_sharers=nodes_without_sharers,
         # The sharers have one route, so it is withdrawn early where the Pods of any of them terminate.
         terminating_nodes=best & sharing.nodes_by_rule(group, world, _leaving_nodes),
-        # That has applied each sharer's opt-out. Applied again, it would also hide the Pods of the others.
+        # _leaving_nodes() has applied each sharer's opt-out. Left set, this one's would hide the others' terminating Pods.
         announce_while_terminating=False,
     )
 
@@ -67,7 +67,7 @@ def _needs_choice(service: Service, world: World) -> bool:
 def better_crashed_node(service: Service, world: World) -> NodeName | None:
     """Return a node that serves more Services on this IP, and whose routes a router retains while it has no speaker.
 
-    Nobody can ask whether it has advertised the IP. So this is a reason to add no route, but none to withdraw one.
+    It is unknown whether that node advertised the IP. So this node adds no new route, but keeps one that it has.
     """
     if not _needs_choice(service, world):
         return None

@@ -15,7 +15,7 @@ from config.problem import Finding
 from speaker.bgp.model import Family, Neighbor
 
 _GRACEFUL_RESTART_MAX_S: Final = 4095
-"""The longest graceful restart time. The restart time has 12 bits (RFC 4724 section 3)."""
+"""The longest graceful restart time, because the field has 12 bits (RFC 4724 section 3)."""
 PROCESS: Final = "speaker"
 
 

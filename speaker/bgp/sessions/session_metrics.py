@@ -26,10 +26,7 @@ FRR_K8S: Final = "frr-k8s"
 DEFAULT_VRF: Final = "default"
 GAUGE: Final = "gauge"
 COUNTER: Final = "unknown"
-"""The Prometheus type of our counters.
-
-Not "counter", because prometheus_client would add the suffix `_total` to MetalLB's names.
-"""
+"""The Prometheus type of our counters. With "counter", prometheus_client would add `_total` to MetalLB's names."""
 
 
 class Series(NamedTuple):
@@ -64,10 +61,7 @@ def _advertised_prefixes(state: NeighborState) -> int:
 
 
 def _flaps(state: NeighborState) -> int:
-    """Return how often a BGP session has been lost.
-
-    Every session that came up has been lost, except the current one.
-    """
+    """Return how often a BGP session has been lost: once for each time that it came up, except the current one."""
     return state.established - int(state.up)
 
 

@@ -44,7 +44,7 @@ from speaker.bgp.sessions.probe import Connect, SourceTowards, connect_by_tcp, p
 
 BFD_DOWN: Final = "BFD reports the path to the router down"
 MAX_CONCURRENT_PROBES: Final = 32
-"""When ExaBGP fails, all sessions are down at once."""
+"""A limit is needed because all sessions are down at once when ExaBGP fails."""
 
 
 class SessionListener(Protocol):

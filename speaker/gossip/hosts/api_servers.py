@@ -33,7 +33,8 @@ The speakers reconnect in the order of their names, to spare the remaining serve
 class DeadApiServers:
     """Reconnects the Kubernetes client when a node that runs an API server dies.
 
-    Keep run() running, and call wake() when `peers` has changed. Unless `hosts_are_watched`, a dead speaker is the evidence.
+    Keep run() running, and call wake() when `peers` has changed. A node counts as dead when its host is silent or,
+    without `hosts_are_watched`, when its speaker is declared dead.
     """
 
     def __init__(self, client: KubeClient, peers: PeerTable, stores: Stores, log: Logger, *, hosts_are_watched: bool) -> None:
@@ -81,5 +82,6 @@ class DeadApiServers:
         return {node: self._peers[node].silent_at for node in self._peers.with_host(Host.SILENT)}
 
     def _turn_s(self) -> float:
+        """Return how long this speaker waits for those before it by name to reconnect."""
         rank = sum(name < self._peers.me for name in self._peers.members)
         return 0.0 if rank <= CHECKERS else rank / SPEAKERS_PER_SECOND

@@ -21,9 +21,9 @@ KUBELET_PORT: Final = 10250
 ROUNDS: Final = 4
 ROUND_S: Final = 0.075
 LATE_ROUNDS: Final = 40
-"""How long a measurement waits for a reply."""
+"""For how many rounds measure() waits for a reply."""
 SLOW_S: Final = 60.0
-"""How long a slow round trip is remembered, as long as memberlist backs off. The self-check renews it."""
+"""How long a slow host is remembered, which is as long as memberlist backs off. Fast failover's self-check renews it."""
 
 _IDENTIFIERS: Final = itertools.cycle(range(1, 1024))
 
@@ -36,7 +36,7 @@ class HostProber:
 
     def __init__(self, open_pings: OpenPings) -> None:
         self._open_pings = open_pings
-        self._slow: dict[str, tuple[int, float]] = {}
+        self._slow: dict[str, tuple[int, float]] = {}  # For each slow node: the rounds to wait, and until when that applies.
 
     def patience(self, *nodes: str) -> int:
         """Return the timeout for probing these nodes, in polling intervals. It is longer if one has recently been slow."""

@@ -26,13 +26,13 @@ from speaker.gossip.messages import Findings, HostState, ShutdownNotice
 
 SENDS_AT_ONCE: Final = 32
 NOTICE_COPIES: Final = 3
-"""How often a shutdown notice is sent. A shutdown notice is a datagram, and nobody acknowledges it."""
+"""How often a shutdown notice is sent, because it is a datagram that nobody acknowledges."""
 
 
 class Hosts:
     """Probes the hosts of suspected and lost speakers, and shares the results.
 
-    Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only replies() probes.
+    Keep run() running. `node_addresses` returns a node's further IPs. Unless `enabled`, only replies() sends probes.
     """
 
     def __init__(

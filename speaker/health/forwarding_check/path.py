@@ -4,7 +4,8 @@ An unanswered SYN alone is no proof, because the application may be down. The no
 through another node. The Service that answered last is the "canary", and is tried first.
 
 A probe is a SYN for a Service, sent to the node's MAC address. A control is the same SYN through a third node. A second opinion
-is a probe that a third node sends. Time is counted in rounds, so a speaker that is short of CPU only takes longer.
+is a probe that a third node sends. Without a third node, the suspect makes a cross-check: it probes its accuser instead.
+Time is counted in rounds, so a speaker that is short of CPU only takes longer.
 
 | state        | meaning                            | sends                      | next state                                  |
 |--------------|------------------------------------|----------------------------|---------------------------------------------|
@@ -77,8 +78,8 @@ class DataPathState(StrEnum):
 class DataPath:
     """The state machine that tests whether one other node forwards traffic for the Service IPs of one network.
 
-    In each round call settle(), and then probe() if it is due. Of a node without a guard, it tests only that it answers
-    ARP or NDP.
+    In each round call settle(), and then probe() if it is due. A node without the guard's rules (ProbeGroup.unguarded) gets
+    no SYN, and is only tested for answering ARP or NDP.
     """
 
     def __init__(self, node: NodeName) -> None:
@@ -91,25 +92,26 @@ class DataPath:
         """Whether this speaker judges the node. If not, it only helps another speaker."""
         self._canary: ServiceKey | None = None  # The Service that was answered last, through any node.
         self._proven_with: frozenset[NodeName] | None = None  # The nodes of the endpoints when a probe last passed.
-        self._cursor = 0
+        self._cursor = 0  # Where _targets() goes on in the list of Services.
 
-        self._sent: deque[list[Syn]] = deque([[]], LATE_ROUNDS)
-        self._has_control = False
-        self._misses = 0
+        self._sent: deque[list[Syn]] = deque([[]], LATE_ROUNDS)  # The SYNs of each recent round, the current one last.
+        self._has_control = False  # Whether a third node can serve as a control.
+        self._misses = 0  # The rounds in a row in which no probe was answered.
         self._bursts = 0
-        self._in_vain = 0
-        self._evidence = Counter[tuple[ServiceKey, IPAddress]]()
-        self._several_ips = False
+        self._in_vain = 0  # The bursts in a row of which no control was answered.
+        self._evidence = Counter[tuple[ServiceKey, IPAddress]]()  # The controls that were answered while probes failed.
+        self._several_ips = False  # Whether the failure is shown for more than one IP.
 
         self._group: ProbeGroup | None = None
-        self._dsr_with_faulty: frozenset[NodeName] | None = None  # Two broken nodes look like DSR until one is found.
-        self._ambiguous: set[ServiceKey] = set()  # Their detours are what DSR would produce too.
+        # The faulty nodes when detours last showed DSR. That holds only until they change: two broken nodes look like DSR too.
+        self._dsr_with_faulty: frozenset[NodeName] | None = None
+        self._ambiguous: set[ServiceKey] = set()  # The Services whose detours may be DSR, so that their controls prove nothing.
 
-        self._vouched_probes = 0
-        self._requests: dict[NodeName, tuple[ProbeRequest, int]] = {}
-        self._cross_check_rounds = 0
-        self._reported_rounds = 0
-        self._answers: list[int] = []  # In each round of a cross-check.
+        self._vouched_probes = 0  # For how many more probes a passing second opinion counts.
+        self._requests: dict[NodeName, tuple[ProbeRequest, int]] = {}  # Each asker's request, and the probes left for it.
+        self._cross_check_rounds = 0  # How many more rounds this speaker probes for a cross-check.
+        self._reported_rounds = 0  # The failed rounds in the last report that was cross-checked.
+        self._answers: list[int] = []  # How many probes were answered in each round of a cross-check.
 
     @property
     def is_helping(self) -> bool:

@@ -37,7 +37,7 @@ _SENT_BYTES: Final = 8
 _SENT_PACKETS: Final = 9
 """These four are columns of /proc/net/dev."""
 _MIN_TTL: Final = {4: (socket.IPPROTO_IP, 21), 6: (socket.IPPROTO_IPV6, 73)}
-"""IP_MINTTL and IPV6_MINHOPCOUNT. A filter on a TCP socket would need CAP_NET_ADMIN on recent kernels."""
+"""IP_MINTTL and IPV6_MINHOPCOUNT, which make a listener ignore replies. A filter needs CAP_NET_ADMIN on recent kernels."""
 
 
 class DataPathSockets(Protocol):
@@ -74,13 +74,13 @@ class ProbeSockets:
     """
 
     def __init__(self) -> None:
-        self._ports: dict[tuple[Link, int], _ProbeInterface] = {}
+        self._ports: dict[tuple[Link, int], _ProbeInterface] = {}  # By interface and IP version.
         self._watches: dict[tuple[Link, int], TraceWatch] = {}
         self.all_answered = asyncio.Event()
         """Set when the round has nothing more to wait for."""
 
     def _on_reply(self) -> None:
-        if not any(port.is_waiting for port in self._ports.values()):
+        if not any(interface.is_waiting for interface in self._ports.values()):
             self.all_answered.set()
 
     def send(self, probes: Sequence[Syn | Resolve | Trace]) -> None:
@@ -91,16 +91,16 @@ class ProbeSockets:
         """
         self.all_answered.clear()
         for probe in probes:
-            port = self._port(probe.group)
+            interface = self._port(probe.group)
             match probe:
                 case Syn():
-                    port.connect(probe)
+                    interface.connect(probe)
                 case Resolve():
-                    port.resolve(probe)
+                    interface.resolve(probe)
                 case Trace():
-                    port.send_trace(probe)
-        for port in self._ports.values():
-            port.close_unused()
+                    interface.send_trace(probe)
+        for interface in self._ports.values():
+            interface.close_unused()
 
     def _port(self, group: ProbeGroup) -> _ProbeInterface:
         key = group.link, group.source.version
@@ -130,8 +130,8 @@ class ProbeSockets:
     def collect(self) -> Replies:
         """End the round, and return its replies, including those that still wait in the kernel."""
         replies = Replies()
-        for port in self._ports.values():
-            port.collect(replies)
+        for interface in self._ports.values():
+            interface.collect(replies)
         return replies
 
     def counters(self, link: Link) -> LinkCounters:
@@ -163,9 +163,9 @@ class _ProbeInterface:
         self._link = link
         self._on_reply = on_reply
         self._version = version
-        self._pending: dict[int, _PendingReply] = {}
+        self._pending: dict[int, _PendingReply] = {}  # By the SYN's source port.
         self._answered: dict[Syn, bytes] = {}
-        self._asked: dict[bytes, Resolve] = {}
+        self._asked: dict[bytes, Resolve] = {}  # This round's ARP or NDP requests, by packed target IP.
         self._received: int | None = None
         """The interface's count of received packets after the last round, if a request was unanswered."""
         self._tcp: socket.socket | None = None

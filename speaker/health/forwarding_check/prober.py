@@ -91,7 +91,7 @@ class DataPathProber:
                 if is_awaited or path.is_urgent:  # probe() may have changed that.
                     self.pace = ProbePace.URGENT
                 continue
-            # A failing path waits for a speaker that has crashed, and forgotten its verdict.
+            # Keep a failing path while its node has no speaker: the next one must be told the verdict again.
             lacks_speaker = group is not None and node not in group.peers and node in world.cluster.nodes
             if lacks_speaker and path.state is DataPathState.FAILING:
                 path.skip_round()

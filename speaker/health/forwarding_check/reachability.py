@@ -34,7 +34,7 @@ SILENT_ROUNDS_UNPROVEN: Final = 15
 It is higher because the ports of a rebooted switch return one by one.
 """
 _REQUESTS_PER_ROUND: Final = 5
-"""Switches limit the rate of ARP. The silent node gets all that no witness needs, so that loss does not look like silence."""
+"""Few, as switches limit ARP. Each witness gets one and the silent node the rest, so that loss does not look like silence."""
 
 
 class _State(Enum):

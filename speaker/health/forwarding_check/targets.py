@@ -34,9 +34,9 @@ class ProbeGroup:
     macs: Mapping[IPAddress, bytes] = field(default_factory=dict)
     """The MAC addresses that peers have published. If several interfaces answer ARP, that one is probed."""
     starting: frozenset[NodeName] = frozenset()
-    """The peers that wait to hear that a probe has passed: see ../boot.py."""
+    """The peers that wait to hear that a probe has passed: see ../service_proxy/boot.py."""
     unguarded: frozenset[NodeName] = frozenset()
-    """The peers that get no SYN and no trace, because they might route it on, or answer from an IP that is not theirs."""
+    """The peers without an up-to-date guard. They get no SYN or trace: they might route it on, or answer from another's IP."""
 
     def successors(self, *, both: bool = False) -> Iterator[NodeName]:
         """Yield the nodes that this one must probe: the next in order, and possibly the one after it.

@@ -1,6 +1,6 @@
 """Tells an overloaded link from a bad one. Pure.
 
-Loss on a busy link may come from a flood, which would follow the IPs to the next node. So it is only reported.
+Loss on a busy link may come from a flood, which would follow the IPs to the next node. So such loss moves no IP.
 The speed of a virtual link is unknown, hence the fixed rates.
 """
 

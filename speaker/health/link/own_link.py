@@ -10,8 +10,8 @@ Trouble between the speakers is no evidence. It only decides how often the route
     WATCHING   a member was missed lately                           whether this node has dropped out (dropouts.py)
     COUNTING   memberlist loses pings, here or on a node that asks  loss too
 
-Only regular pings keep a node counting, so a rate limit that its requests run into cannot sustain them. The nodes that it
-compares itself with ask at the same pace, so they meet the same limit.
+Only the loss of memberlist's regular pings keeps a node COUNTING. So if its requests run into a router's rate limit, that
+loss cannot prolong the counting. The nodes that it compares itself with ask at the same pace, so they meet the same limit.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class OwnLink:
         self.log = RouterLog()
         self._flaps = Flaps(now)
         self._unconfirmed_outage: tuple[float, float] | None = None
-        """The start and end of the last outage, until another node says that it kept its own."""
+        """The start and end of the last outage, until another node says that it kept its carrier meanwhile."""
         self._reports: dict[NodeName, tuple[LinkReport, float]] = {}
         """The latest link report of each node, and when it arrived."""
 

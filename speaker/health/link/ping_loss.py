@@ -17,7 +17,7 @@ QUIET_S: Final = 30.0
 _LOSSES_TO_REPORT: Final = 20
 _REPORT_AFTER_S: Final = 30.0
 """How long ping loss must last before it is reported. By then the routers have usually shown whose link is bad."""
-_REPORTED_FROM: Final = 2 * TOLERATED
+_SHARE_TO_REPORT: Final = 2 * TOLERATED
 
 
 class PingLoss:
@@ -25,7 +25,7 @@ class PingLoss:
 
     def __init__(self) -> None:
         self.ends_at = -math.inf
-        """Until when the loss lasts. A single lost ping is none."""
+        """Until when the link counts as losing pings. It takes two lost pings within QUIET_S to set this."""
         self._first_at = -math.inf
         self._last_at = -math.inf
         self._losses: deque[PingLost] = deque(maxlen=_LOSSES_TO_REPORT)
@@ -52,7 +52,7 @@ class PingLoss:
             return None
         _, *later = self._losses  # Each counts the answers since the previous one, so the first only marks the start.
         tally = Tally(sum(loss.answered_before for loss in later), len(later))
-        return tally.share if tally.share >= _REPORTED_FROM else None
+        return tally.share if tally.share >= _SHARE_TO_REPORT else None
 
     def targets(self) -> list[str]:
         """Return the members that the lost pings were for. While all is quiet, memberlist pings only one."""
