@@ -154,8 +154,8 @@ def _first_inaccessible(path: Path, spec: Spec) -> Path | None:
     if spec["user"] == 0 and capabilities & {"DAC_OVERRIDE", "DAC_READ_SEARCH"}:
         return None
     for directory in reversed(path.parents):
-        found = directory.stat()
-        if not found.st_mode & (0o100 if found.st_uid == spec["user"] else 0o001):
+        status = directory.stat()
+        if not status.st_mode & (0o100 if status.st_uid == spec["user"] else 0o001):
             return directory
     return None
 

@@ -116,12 +116,12 @@ def chaos(paths: Paths, *, length_s: float, seed: int, nodes: int, services: int
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Treat it like Ctrl-C, so that the lab is removed.
     with new_lab(paths, nodes):
         try:
-            found = asyncio.run(_run(paths, rounds, services))
+            findings = asyncio.run(_run(paths, rounds, services))
         except (KubeError, WaitTimeoutError, KeyboardInterrupt) as error:
             raise LabError(f"chaos: {str(error) or 'interrupted'}; logs are in {paths.logs}") from error
-    print(*found, f"chaos: seed {seed}: {len(found) or 'no'} findings; the record is in {paths.logs / 'chaos'}", sep="\n")
+    print(*findings, f"chaos: seed {seed}: {len(findings) or 'no'} findings; the record is in {paths.logs / 'chaos'}", sep="\n")
     print(f"  {LAB_COMMAND} timeline --capture {shlex.quote(str(paths.logs / 'chaos' / 'client.pcap'))}")
-    return 1 if found else 0
+    return 1 if findings else 0
 
 
 async def _run(paths: Paths, rounds: Sequence[Round], services: int) -> list[str]:
@@ -132,7 +132,7 @@ async def _run(paths: Paths, rounds: Sequence[Round], services: int) -> list[str
             raise LabError(f"--services is {services}, but the lab's pool has only {len(pool)} IPs")
         record = Record(paths.logs / "chaos", time.monotonic())
         record.directory.mkdir()
-        # An edit would wait for a controller that another step has cut off, and so keep that step from ending.
+        # With the webhook, an edit would block on a controller that another step has cut off, and that step could not end.
         stage.user.run("delete", "validatingwebhookconfigurations", "--all")
         before = await _make_services(stage, services)
         await _until_converged(stage, RECOVER_S)
@@ -194,17 +194,17 @@ async def _make_services(stage: Stage, count: int) -> dict[str, list[str]]:
         await stage.create_service(f"chaos-{number}")
 
     async def all_have() -> dict[str, list[str]] | None:
-        found = await _addresses(stage)
-        return found if len(found) >= count and all(found.values()) else None
+        addresses = await _addresses(stage)
+        return addresses if len(addresses) >= count and all(addresses.values()) else None
 
     return await until(all_have, f"an address for each of {count} Services", timeout_s=RECOVER_S)
 
 
 async def _addresses(stage: Stage) -> dict[str, list[str]]:
-    found: list[Service] = (await stage.kube.list(SERVICES, namespace=NAMESPACE))[0]
+    services: list[Service] = (await stage.kube.list(SERVICES, namespace=NAMESPACE))[0]
     return {
         service.metadata.name: [each.ip for each in service.status.load_balancer.ingress or ()]
-        for service in found
+        for service in services
         if service.metadata.name.startswith("chaos-")
     }
 
@@ -214,7 +214,7 @@ async def _addresses(stage: Stage) -> dict[str, list[str]]:
 
 async def _round(stage: Stage, record: Record, steps: Round) -> None:
     """Apply and undo every step; no fault is active afterwards."""
-    moments = sorted(
+    moments = sorted(  # Each is (time, 0 to begin or 1 to end, position in the round, step).
         [(step.at_s, 0, number, step) for number, step in enumerate(steps)]
         + [(step.ends_s, 1, number, step) for number, step in enumerate(steps) if not isinstance(step.action, OneShot)]
     )
@@ -269,7 +269,7 @@ def _begin(stage: Stage, action: Action) -> ExitStack:
 
 
 def _undo_again(stage: Stage, action: Action) -> bool:
-    """Undo an action whose end the API server has refused. An event ends only once, so it is begun again."""
+    """Undo an action after the API server refused that. Its context cannot be left twice, so enter and leave a new one."""
     _begin(stage, action).close()
     return True
 
@@ -335,8 +335,8 @@ async def _outage(stage: Stage, record: Record, services: Sequence[str]) -> None
     stage.user.apply_documents([custom_resource("BGPAdvertisement", "absent")])
 
     async def moved() -> bool:
-        found, _ = await stage.kube.list(SERVICE_L2_STATUSES, namespace=SYSTEM)
-        return [one.document.get("status", {}).get("node") for one in found] == [victim] * len(services)
+        statuses, _ = await stage.kube.list(SERVICE_L2_STATUSES, namespace=SYSTEM)
+        return [one.document.get("status", {}).get("node") for one in statuses] == [victim] * len(services)
 
     await until(moved, f"all IPs on {victim}", timeout_s=RECOVER_S)
     stage.inject(Kill(victim))

@@ -107,7 +107,7 @@ Round = tuple[Step, ...]
 
 
 class _Choices:
-    """The possible actions, each with its shortest and longest duration."""
+    """The possible actions. A kind is (its maker, given a node; shortest and longest seconds; whether it affects that node)."""
 
     def __init__(self, rng: random.Random, nodes: Sequence[str]) -> None:
         self._rng = rng
@@ -169,7 +169,7 @@ def _step(rng: random.Random, choices: _Choices, nodes: Sequence[str], before: S
         name for each in active for name in _cut(each.action) if name in nodes
     }
     healthy = [node for node in nodes if node not in hit]
-    if on_node and len(hit) + 1 > (len(nodes) - 1) // 2:
+    if on_node and len(hit) + 1 > (len(nodes) - 1) // 2:  # The affected nodes must stay a minority.
         return None
     action = make(rng.choice(healthy))
     lasts_s = rng.uniform(least_s, most_s) if most_s else 0.0
@@ -179,7 +179,7 @@ def _step(rng: random.Random, choices: _Choices, nodes: Sequence[str], before: S
 
 
 def _cut(action: Action) -> tuple[str, ...]:
-    """Return the nodes that a cut isolates; for a partition, the smaller side."""
+    """Return the nodes that a cut isolates; for a partition, its first group, which is a single node."""
     match action:
         case OneWay(sender, _):
             return (sender,)

@@ -16,12 +16,12 @@ from metallb_py.kube.resources import SERVICES
 
 async def conditions(stage: Stage) -> list[Report]:
     """Return the Announced condition of every Service."""
-    found = []
+    reports = []
     for service in (await stage.kube.list(SERVICES, namespace=NAMESPACE))[0]:
-        true = {one.type for one in service.status.conditions or () if one.status == "True"}
+        true_conditions = {one.type for one in service.status.conditions or () if one.status == "True"}
         for ingress in service.status.load_balancer.ingress or ():
-            found += [Report("the Announced condition", ingress.ip, "lb.metallb-py.io/Announced" in true)]
-    return found
+            reports += [Report("the Announced condition", ingress.ip, "lb.metallb-py.io/Announced" in true_conditions)]
+    return reports
 
 
 async def explanations(stage: Stage, services: Iterable[str]) -> list[Report]:
@@ -29,7 +29,7 @@ async def explanations(stage: Stage, services: Iterable[str]) -> list[Report]:
 
     With $KUBECONFIG it also reads the lab's status sockets; with --kubeconfig it cannot.
     """
-    kubeconfig, found = str(stage.paths.kubeconfig), list[Report]()
+    kubeconfig, reports = str(stage.paths.kubeconfig), list[Report]()
     environment = os.environ | {"KUBECONFIG": kubeconfig, "METALLB_LAB": str(stage.paths.root)}
     for service in services:
         for source, flags in (("lbctl explain", ()), ("lbctl explain without /status", ("--kubeconfig", kubeconfig))):
@@ -39,5 +39,5 @@ async def explanations(stage: Stage, services: Iterable[str]) -> list[Report]:
             if not output.startswith(b"{"):
                 raise LabError(f"{source} failed for {service} with status {process.returncode}")
             answer = json.loads(output)
-            found += (Report(source, ip, process.returncode == 0, answer["announced_by"]) for ip in answer["addresses"])
-    return found
+            reports += (Report(source, ip, process.returncode == 0, answer["announced_by"]) for ip in answer["addresses"])
+    return reports

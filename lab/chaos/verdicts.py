@@ -54,18 +54,18 @@ class Report(msgspec.Struct, frozen=True):
 
 def claims(frames: Iterable[Frame], addresses: frozenset[str]) -> dict[str, list[tuple[float, str]]]:
     """Return the times and MAC addresses of all frames that claim one of these addresses."""
-    found: dict[str, list[tuple[float, str]]] = {address: [] for address in addresses}
+    by_address: dict[str, list[tuple[float, str]]] = {address: [] for address in addresses}
     for frame in frames:
         claim = frame.claims
-        if claim is not None and claim[0] in found:
-            found[claim[0]].append((frame.at, claim[1]))
-    return found
+        if claim is not None and claim[0] in by_address:
+            by_address[claim[0]].append((frame.at, claim[1]))
+    return by_address
 
 
 def owners(claimed: Mapping[str, Sequence[tuple[float, str]]], span: tuple[float, float]) -> dict[str, set[str]]:
     """Return the MAC addresses that claimed each address in a span of time."""
     begin, end = span
-    return {address: {mac for at, mac in found if begin <= at <= end} for address, found in claimed.items()}
+    return {address: {mac for at, mac in its_claims if begin <= at <= end} for address, its_claims in claimed.items()}
 
 
 def wrong_owners(
@@ -82,42 +82,42 @@ def wrong_owners(
         names: the nodes' names by MAC address.
         expected: the node that should own each address.
     """
-    found = []
+    findings = []
     for number, calm in enumerate(calms, start=1):
         for address, macs in sorted(owners(claimed, calm).items()):
             who = sorted(names.get(mac, mac) for mac in macs)
             if not macs:
-                found.append(f"calm {number}: nobody answers for {address}")
+                findings.append(f"calm {number}: nobody answers for {address}")
             elif len(macs) > 1:
-                found.append(f"calm {number}: {', '.join(who)} claim {address}")
+                findings.append(f"calm {number}: {', '.join(who)} claim {address}")
             elif who != [expected[address]]:
-                found.append(f"calm {number}: {address} is with {who[0]}, and belongs to {expected[address]}")
-    return found
+                findings.append(f"calm {number}: {address} is with {who[0]}, and belongs to {expected[address]}")
+    return findings
 
 
 def false_reports(reports: Iterable[Report], answering: Mapping[str, set[str]], names: Mapping[str, str]) -> list[str]:
     """Check reports against the MAC addresses that answered for each IP at the time."""
-    found = []
+    findings = []
     for report in reports:
         nodes = sorted(names.get(mac, mac) for mac in answering.get(report.address, ()))
         if report.announced != bool(nodes) or report.node not in {None, *nodes}:
             claim = f"announced by {report.node or 'a node'}" if report.announced else "not announced"
-            found.append(
+            findings.append(
                 f"{report.source} says {report.address} is {claim}; ARP replies came from {', '.join(nodes) or 'no node'}"
             )
-    return found
+    return findings
 
 
 def foreign_claims(claimed: Mapping[str, Sequence[tuple[float, str]]], names: Mapping[str, str]) -> list[str]:
     """Check that only nodes ever claim a Service's address."""
-    found = {(address, mac) for address, all_claims in claimed.items() for _, mac in all_claims if mac not in names}
-    return [f"{mac}, which is not a node, claims {address}" for address, mac in sorted(found)]
+    foreign = {(address, mac) for address, all_claims in claimed.items() for _, mac in all_claims if mac not in names}
+    return [f"{mac}, which is not a node, claims {address}" for address, mac in sorted(foreign)]
 
 
 def unassigned(frames: Iterable[Frame], pool: frozenset[str], assigned: frozenset[str]) -> list[str]:
     """Check that no host ever claims an address of the pool that no Service has."""
-    found = {claim for frame in frames if (claim := frame.claims) is not None and claim[0] in pool - assigned}
-    return [f"{mac} claims {address}, which no Service has" for address, mac in sorted(found)]
+    stray = {claim for frame in frames if (claim := frame.claims) is not None and claim[0] in pool - assigned}
+    return [f"{mac} claims {address}, which no Service has" for address, mac in sorted(stray)]
 
 
 def lost_addresses(before: Mapping[str, Sequence[str]], after: Mapping[str, Sequence[str]]) -> list[str]:
@@ -137,7 +137,7 @@ def growth(samples: Iterable[Sample], allowed: GrowthLimits) -> list[str]:
     lives: dict[tuple[str, int], list[Sample]] = defaultdict(list)
     for sample in samples:
         lives[sample.name, sample.pid].append(sample)
-    found = []
+    findings = []
     for (name, pid), life in sorted(lives.items()):
         for what in ("rss_kib", "descriptors", "threads", "tasks"):
             series = [value for sample in life if (value := getattr(sample, what)) is not None]
@@ -150,5 +150,5 @@ def growth(samples: Iterable[Sample], allowed: GrowthLimits) -> list[str]:
                 recent = max(recent, len(in_window))
             now = statistics.median(series[-recent:])
             if now - was > getattr(allowed, what):
-                found.append(f"{name} (process {pid}): {what} grew from {was:g} to {now:g}")
-    return found
+                findings.append(f"{name} (process {pid}): {what} grew from {was:g} to {now:g}")
+    return findings

@@ -32,5 +32,5 @@ def admin_access(kubeconfig: str | Path) -> Access:
 
 
 def admin_credentials(kubeconfig: str | Path) -> Credentials:
-    """Return the same as credentials for a KubeClient."""
+    """Return credentials for a KubeClient from a kubeconfig that the lab wrote."""
     return Credentials(lambda: admin_access(kubeconfig))

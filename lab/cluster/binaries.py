@@ -50,7 +50,7 @@ def install(
 ) -> Path:
     """Return one directory with these programs, and download those that are neither named by the user nor cached.
 
-    A user's directory with another version is passed over, unless `version` is the default and `exact` is false.
+    The user's directory is KUBEBUILDER_ASSETS. It must match `version`, unless that is the default and `exact` is false.
 
     Raises:
         PrerequisiteError: a download failed, or KUBEBUILDER_ASSETS names a directory without kube-apiserver.
@@ -58,21 +58,21 @@ def install(
     if not re.fullmatch(r"\d+\.\d+(\.\d+)?", version):
         raise PrerequisiteError(f"{version!r} is not a version of Kubernetes, such as {KUBERNETES}")
     named, version = _named(version, exact=exact or version != KUBERNETES)
-    found = {name: named / name for name in programs if named and os.access(named / name, os.X_OK)}
-    if named and len(found) == len(programs):
+    located = {name: named / name for name in programs if named and os.access(named / name, os.X_OK)}
+    if named and len(located) == len(programs):
         return named
-    # A cluster runs the distribution's etcd. The lab does so only where there may be none to download.
+    # Prefer an etcd on the PATH for a cluster with kubelets, beside a user's directory, or if this platform has no pin.
     pinned_etcd = channel.pinned("etcd", OTHER_VERSIONS["etcd"])
     if "etcd" in programs and ("kubelet" in programs or named or not pinned_etcd) and (etcd := shutil.which("etcd")):
-        found.setdefault("etcd", Path(etcd).absolute())
+        located.setdefault("etcd", Path(etcd).absolute())
     try:
         for package, names in PACKAGES.items():
-            if missing := [name for name in names if name in programs and name not in found]:
+            if missing := [name for name in names if name in programs and name not in located]:
                 folder = channel.programs(package, OTHER_VERSIONS.get(package, version), names)
-                found |= {name: folder / name for name in missing}
-        return _linked(found, channel.cache)
+                located |= {name: folder / name for name in missing}
+        return _linked(located, channel.cache)
     except DownloadError as error:
-        lacking = ", ".join(name for name in programs if name not in found)
+        lacking = ", ".join(name for name in programs if name not in located)
         raise PrerequisiteError(
             f"the download failed: {error}. Try again, or set {ASSETS_ENV} to a directory that has {lacking}"
         ) from error
@@ -107,7 +107,7 @@ def go() -> Path:
 
 
 def kubeadm() -> Path:
-    """Return kubeadm; raises like install(). It has a cache of its own, because existing ones have its package without it."""
+    """Return kubeadm; raises like install(). It has its own cache: the usual one keeps only other programs of its package."""
     try:
         return replace(CONDA_FORGE, cache=CACHE / "kubeadm").programs("kubernetes-node", KUBERNETES, ["kubeadm"]) / "kubeadm"
     except (DownloadError, OSError) as error:

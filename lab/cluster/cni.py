@@ -45,15 +45,15 @@ _KUBE_ROUTER: Final = (
     "--disable-source-dest-check=false",  # This turns off its requests to AWS.
 )  # fmt: skip
 _POLICY_CONTROLLER: Final = (*_KUBE_ROUTER, "--run-firewall=true", "--run-router=false", "--health-port=20245")
-"""A process of its own, for IPv4 only. With IPv6, this version names a set that it lacks in some rules, and aborts its sync."""
+"""kube-router for NetworkPolicies, as a separate IPv4-only process. With IPv6, its rules name a missing ipset and fail."""
 _AFTER_KUBE_PROXY: Final = """for attempt in $(seq 60); do
     curl --silent --noproxy '*' http://127.0.0.1:10249/metrics | grep -v IPv6 |
         grep -q '^kubeproxy_sync_proxy_rules_last_timestamp_seconds.* [1-9]' && break
     sleep 0.5
 done
 """
-"""The policy controller rewrites the whole filter table. That can delete a chain that kube-proxy has just created for its first
-sync, after which the node has no Service rules for a minute or more."""
+"""Waits for kube-proxy's first sync. The policy controller rewrites the whole filter table, which can delete a chain that
+kube-proxy has just created. The node then has no Service rules for a minute or more."""
 _ROUTER: Final = (
     *_KUBE_ROUTER, "--run-firewall=false", "--run-router=true", "--bgp-graceful-restart=true", "--enable-overlay=false",
     "--enable-ipv6=true", f"--service-cluster-ip-range={SERVICE_NETWORK6}",
@@ -67,7 +67,7 @@ _PRIVATE_ETC: Final = """if ! mountpoint -q /etc/iproute2; then
     mount -n --bind /run/etc/iproute2 /etc/iproute2 || exit
 fi
 """
-"""As a router, kube-router edits /etc/iproute2/rt_tables. It must not be the real host's, which may also lack it."""
+"""Gives the node its own /etc/iproute2/rt_tables, which kube-router edits. The real host's must stay, and may not exist."""
 
 
 def configure_plugins(disk: Path, node: Node, cni: Cni) -> None:

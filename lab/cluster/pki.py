@@ -1,4 +1,4 @@
-"""Keys and certificates of the server: its own CA, its serving certificate, and others on demand (made by trustme).
+"""Keys and certificates of the API server: its own CA, its serving certificate, and others on demand (made by trustme).
 
 The files are in the state directory and are made once, so that kubeconfigs stay valid over restarts. trustme is loaded only
 when a certificate must be made, for a fast start.

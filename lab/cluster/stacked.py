@@ -47,7 +47,7 @@ def arrange(cluster: Cluster, role: Role, *, spared: str = "") -> Placement:
         wait_for(lambda: _all_up_to_date(cluster), "Traefik to watch and to know all Pods", retry=CommandError)
         if fitting := list(placements(cluster, role)):
             return min(fitting, key=lambda placement: (placement.victim == spared, placement.announcer == spared))
-        # kube-proxy chooses an API server at random for the new Pod.
+        # Replace the leader's Traefik and try again: kube-proxy chooses an API server at random for the new Pod.
         cluster.kubectl("delete", "pods", "--selector=app=ingress", f"--field-selector=spec.nodeName={cluster.leader()}")
         cluster.wait_installed("default")
         return None
@@ -93,7 +93,7 @@ def traefik_servers(cluster: Cluster, node: str, traefik_ip: str) -> set[str]:
 
 
 def _watched_by(cluster: Cluster, node: str, pod_ip: str) -> set[str]:
-    """Return the nodes whose API server has a connection from a Pod. The Pod's end would also show one that hangs.
+    """Return the nodes whose API server has a connection from a Pod. The servers are asked: the Pod also lists dead ones.
 
     A real CNI masquerades these connections, so the conntrack entries of the Pod's node say how the API servers see them.
     """

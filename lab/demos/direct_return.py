@@ -43,7 +43,7 @@ async def show_shares(stage: Stage, reporter: Reporter, stack: ExitStack) -> Con
 
 
 async def show_survivors(stage: Stage, reporter: Reporter, held: Connections, dead: str) -> None:
-    """Use the connections again while a node is off."""
+    """While the node `dead` is off, check and print that the connections served by the other nodes still work."""
     address = held.all[0].ip
     with ExitStack() as stack:
         await _served_by(stage, address, set(stage.nodes) - {dead}, stack)
@@ -100,8 +100,8 @@ async def _steering_works(stage: Stage, reporter: Reporter) -> bool:
     """Return whether traffic steering works on this machine. If not, print why the step is skipped."""
 
     async def reports() -> Mapping[str, str] | None:
-        found = problems(await daemons.statuses(stage.paths))
-        return found if found.keys() == set(stage.nodes) else None
+        by_node = problems(await daemons.statuses(stage.paths))
+        return by_node if by_node.keys() == set(stage.nodes) else None
 
     for node, problem in sorted((await until(reports, "the speakers to check traffic steering")).items()):
         if problem:
@@ -112,8 +112,8 @@ async def _steering_works(stage: Stage, reporter: Reporter) -> bool:
 
 def problems(statuses: Iterable[Mapping[str, Any]]) -> Mapping[str, str]:
     """Return why traffic steering does not work on each node that has checked it; empty text if it works. Pure."""
-    found = {one["node"]: one["steering"]["problem"] for one in statuses if one.get("steering")}
-    return {node: problem for node, problem in found.items() if problem != STARTING}
+    by_node = {one["node"]: one["steering"]["problem"] for one in statuses if one.get("steering")}
+    return {node: problem for node, problem in by_node.items() if problem != STARTING}
 
 
 async def _served_by(stage: Stage, address: str, nodes: set[str], stack: ExitStack) -> Connections:

@@ -165,20 +165,20 @@ class Injector:
             LabError: nothing of that name runs there.
         """
         running = self._kubelets[self._topology.node(node).name].pids()
-        found = {
+        matching = {
             f"{key}/{container}": pid
             for key, containers in running.items()
             for container, pid in containers.items()
             if name == container or key.split("/")[-1].startswith(name)
         }
-        if not found:
+        if not matching:
             there = ", ".join(sorted({container for containers in running.values() for container in containers})) or "none"
             raise LabError(f"no container or Pod on {node} matches {name!r}; running containers: {there}")
-        for pid in found.values():
+        for pid in matching.values():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        log.info("processes_killed", node=node, processes=sorted(found))
-        return {"killed": sorted(found), "at": time.monotonic()}
+        log.info("processes_killed", node=node, processes=sorted(matching))
+        return {"killed": sorted(matching), "at": time.monotonic()}
 
     @contextlib.asynccontextmanager
     async def ready(self) -> AsyncIterator[None]:

@@ -29,7 +29,7 @@ class Fault(msgspec.Struct, frozen=True, tag_field="fault"):
 
     @property
     def key(self) -> object:
-        """A fault replaces an active one with the same key."""
+        """What identifies the fault: it replaces an active one with the same key."""
         return self
 
     def check(self, topology: Topology) -> None:
@@ -196,15 +196,15 @@ def groups(words: Sequence[str]) -> tuple[tuple[str, ...], ...]:
 
 def cuts(faults: Iterable[Fault]) -> frozenset[tuple[str, str]]:
     """Return the (sender, receiver) pairs whose frames are dropped."""
-    found: set[tuple[str, str]] = set()
+    pairs: set[tuple[str, str]] = set()
     for fault in faults:
         match fault:
             case OneWay(sender, receiver):
-                found.add((sender, receiver))
+                pairs.add((sender, receiver))
             case Partition(parts):
                 for one, other in permutations(parts, 2):
-                    found.update((a, b) for a in one for b in other)
-    return frozenset(found)
+                    pairs.update((a, b) for a in one for b in other)
+    return frozenset(pairs)
 
 
 def unplugged(faults: Iterable[Fault]) -> frozenset[str]:
@@ -233,7 +233,7 @@ def rules(faults: Sequence[Fault]) -> str:
         if isinstance(fault, Loss | UplinkLoss):
             drops += _loss_rules(fault)
     if drops:
-        passed = [f'{end} "{HOST_TAP}*" accept' for end in ("iifname", "oifname")]  # Not on the switch yet.
+        passed = [f'{end} "{HOST_TAP}*" accept' for end in ("iifname", "oifname")]  # A delayed link's own bridge passes all.
         body = ["type filter hook forward priority 0; policy accept;", *passed, *drops]
         lines += [f"table bridge {TABLE} {{", "  chain forward {", *(f"    {line}" for line in body), "  }", "}"]
     return "\n".join((*lines, ""))

@@ -44,7 +44,7 @@ class Losses:
 
 
 class Client:
-    """Works within its context. A thread adds the observations to the lists, so callers may block or await."""
+    """The client, as a context manager. A thread adds the observations to the lists, so callers may block or await."""
 
     def __init__(self, topology: Topology) -> None:
         self.attempts: list[Attempt] = []
@@ -76,7 +76,7 @@ class Client:
     ) -> None:
         """Send a request to each target every `every_s` seconds until `good` have succeeded (0: until stop()).
 
-        An IP stands for a web server of that name. The requests take turns with those of the `sources` that fit.
+        A plain IP is an HTTP target, named by that IP. The source IP rotates through the `sources` of the right family.
         """
         wanted = tuple(Target(target, (target,)) if isinstance(target, str) else target for target in targets)
         self._names = [target.name for target in wanted]
@@ -138,7 +138,7 @@ class Client:
         return next((each.mac for each in reversed(self.neighbours) if each.address == address), None)
 
     def is_steady(self, name: str, since: float = 0) -> bool:
-        """Return whether a target has answered its latest requests without a gap, which all started after `since`."""
+        """Return whether a target has just answered STEADY_PER_TARGET requests in a row, all started after `since`."""
         may_be_under_way = 5
         latest = self.by_name[name][-10 * STEADY_PER_TARGET :]
         answered = {attempt.number: attempt for attempt in latest if attempt.good and attempt.start > since}
@@ -236,7 +236,7 @@ def requests_to(lab: Cluster, ip: str, *, rate: float = 20, timeout_s: float = 1
 
 
 def clean_for_s(by_name: Traffic, since: float, timeout_s: float = 1.0) -> float:
-    """Return for how long after `since` no new connection has failed. The latest are undecided: they have not timed out."""
+    """Return for how long after `since` no new connection has failed. The last `timeout_s` are still undecided."""
     last_failure = max((one.start for attempts in by_name.values() for one in attempts if not one.good), default=since)
     latest = min(attempts[-1].start if attempts else since for attempts in by_name.values())
     return latest - timeout_s - max(since, last_failure)

@@ -26,7 +26,7 @@ from lab.waiting import TIMEOUT_S, wait_for
 MOVED: Final = "moved"
 SILENT: Final = "silent"
 _STEPS: Final = 10
-"""The connections take turns in so many steps between two requests."""
+"""The thread serves the connections in this many steps per `every_s`, which spreads their requests over time."""
 _CONTENT_LENGTH: Final = re.compile(rb"content-length: *(\d+)", re.IGNORECASE)
 _PORTS: Final = itertools.cycle(range(61_000, 65_000))
 """Source ports apart from those of the new connections."""
@@ -92,9 +92,9 @@ class Connection:
 
 
 class Connections:
-    """Uses its connections within its context, each every `every_s`. The results stay afterwards.
+    """Within its context, sends a request on each of its connections every `every_s`. The results stay afterwards.
 
-    It starts with `count` for each IP and protocol of the targets, which take turns with the `sources`. With `reopen`, a new
+    It opens `count` for each IP and protocol of the targets, from the source IPs in `sources` in turn. With `reopen`, a new
     one takes the place of each that ends. The first answer may take `open_s`. HTTP asks only for a page's head unless
     `read_pages`. `idle` connections send only their first request, and one for each confirm(). A 0 among the `ports` lets the
     kernel choose.
@@ -148,15 +148,15 @@ class Connections:
         self._current[connection] = None
 
     def of(self, name: str = "") -> list[Connection]:
-        """Return all connections that a target has had, or any target."""
+        """Return all connections that a target has had; without a name, those of all targets."""
         return [connection for connection in self.all if name in {"", connection.target.name}]
 
     def open(self, name: str = "") -> list[Connection]:
-        """Return those that have not ended."""
+        """Return the connections that have not ended."""
         return [connection for connection in self.of(name) if not connection.is_over]
 
     def broken(self, name: str = "", *, silent_since: float = 0) -> list[Connection]:
-        """Return those that broke. A user who cannot wait for `give_up_s` names the time since which silence counts."""
+        """Return the broken connections. Open ones whose last answer came before `silent_since` count as broken too."""
         silent = [connection for connection in self.open(name) if 0 < connection.answered_at < silent_since]
         return [connection for connection in self.of(name) if connection.is_broken or connection in silent]
 
@@ -301,6 +301,6 @@ class Connections:
 
 
 def _fail_unless_udp(connection: Connection, error: OSError) -> None:
-    """A UDP flow outlives an ICMP error."""
+    """Fail a TCP connection. A UDP flow outlives an ICMP error."""
     if connection.protocol is not Protocol.UDP:
         connection.fail(errno.errorcode[error.errno or errno.EIO])

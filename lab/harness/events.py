@@ -42,7 +42,7 @@ ONLY_SIMULATED: Final = {
     "flood": "a veth pair has no line rate, and filling a throttled one would take the CPU from the daemons",
 }
 """The events of the simulation that the lab cannot play, and why."""
-ONLY_IN_LAB: Final = (
+ONLY_IN_LAB: Final = (  # The events that the simulation does not have.
     "break_streams",
     "close_memberlist_port",
     "delay",
@@ -69,7 +69,7 @@ BGP_PORT: Final = 179
 
 Lasting = AbstractContextManager[object]
 _editing: Final = threading.Lock()
-"""For the events that read an object and then change it."""
+"""Held by the events that read an object and then change it, so that two of them do not interleave."""
 
 
 def name_of(kind: type) -> str:
@@ -98,15 +98,15 @@ def crash_pod(lab: Cluster, workload: str, node: str) -> None:
 def toggle_web_pod(lab: Cluster, node: str) -> None:
     """Give a node the WEB_LABEL, or take it away unless no other node has it."""
     with _editing:
-        labelled = [found["metadata"]["name"] for found in lab.user.list("Node", query=f"labelSelector={WEB_LABEL}")]
+        labelled = [item["metadata"]["name"] for item in lab.user.list("Node", query=f"labelSelector={WEB_LABEL}")]
         if labelled == [node]:
             raise NotPlayableError(f"{node} has the last Pod of web")
         value = None if node in labelled else "true"
         lab.user.patch("Node", node, {"metadata": {"labels": {WEB_LABEL: value}}})
 
 
-# Speakers. The events that end one return when its successor runs, with the time at which they began. That starts `seconds`
-# late.
+# Speakers. An event that ends one waits until its successor runs, and returns the time at which it began. `seconds` delays
+# the successor's start.
 
 
 def replace_speaker(lab: Cluster, node: str, seconds: float = 0) -> float:
@@ -574,6 +574,7 @@ def deselect(lab: Cluster, node: str, advertisement: str = "default", kind: str 
     def write_selectors() -> None:
         wait_for(try_selectors, "the webhook, which another event may have stopped", retry=CommandError)
 
+    # The shared change only records the node, for try_selectors(). It ends first, so the last write selects the node again.
     with ExitStack() as deselected, overlap.shared(lab, ((kind, advertisement), node), nullcontext):
         write_selectors()
         deselected.callback(write_selectors)

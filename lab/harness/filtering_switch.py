@@ -1,7 +1,7 @@
 """Makes the lab's switch drop and count the nodes' foreign frames, like one with IP source guard and ARP and ND inspection.
 
 A node may use its own MAC address and IPs, and the IPs of the pools. The rules are on the switch's side of its link, so they
-outlast a reboot. They pass each foreign frame to a dead end, where it is read for the report.
+outlast a reboot. Any other frame is *foreign*, and goes to an unconnected veth pair, where it is read for the report.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ _ALL_PROTOCOLS: Final = 3
 _SO_RCVBUFFORCE: Final = 33
 _BUFFER_BYTES: Final = 32 << 20
 _NDP: Final = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert }"
-_NDP_TARGET: Final = "@th,64,128"
-_NDP_NAMES_A_MAC: Final = "@th,192,16 { 0x0101, 0x0201 }"
+_NDP_TARGET: Final = "@th,64,128"  # nft's raw payload: offset and length in bits, from the ICMPv6 header.
+_NDP_NAMES_A_MAC: Final = "@th,192,16 { 0x0101, 0x0201 }"  # The first option is a source or target link-layer address.
 _NDP_MAC: Final = "@th,208,48"
 
 

@@ -57,7 +57,7 @@ def in_effect(lab: Cluster) -> list[Any]:
 
 @contextmanager
 def alone(lab: Cluster, what: str) -> Iterator[None]:
-    """Raise NotPlayableError if the same is going on already."""
+    """Claim `what` within the context; raise NotPlayableError if another event has claimed it."""
     lock = _changes.setdefault((lab.paths.root, what), _Change()).lock
     if not lock.acquire(blocking=False):
         raise NotPlayableError(f"{what} is going on already")

@@ -25,20 +25,20 @@ FAST_BFD: Final = Bfd(interval_ms=100, multiplier=3)
 def objects(routers: Sequence[Machine], bfd: Bfd | None, *, twice: bool, addresses: str) -> list[dict[str, Any]]:
     """Return the resources for these routers: a pool, its BGPAdvertisement, and one BGPPeer per session."""
     peer: dict[str, Any] = {"myASN": fabric.SPEAKER_AS, "peerASN": fabric.ROUTER_AS}
-    found = []
+    resources = []
     if bfd is not None:
         intervals = {"receiveInterval": bfd.interval_ms, "transmitInterval": bfd.interval_ms}
-        found.append(custom_resource("BFDProfile", "quick", **intervals, detectMultiplier=bfd.multiplier))
+        resources.append(custom_resource("BFDProfile", "quick", **intervals, detectMultiplier=bfd.multiplier))
         peer["bfdProfile"] = "quick"
-    found += [
+    resources += [
         custom_resource("IPAddressPool", POOL, addresses=[addresses], autoAssign=False),
         custom_resource("BGPAdvertisement", POOL, ipAddressPools=[POOL]),
-        *(custom_resource("BGPPeer", one.name, "v1beta2", **peer, peerAddress=str(one.ip)) for one in routers),
+        *(custom_resource("BGPPeer", router.name, "v1beta2", **peer, peerAddress=str(router.ip)) for router in routers),
     ]
-    for one in routers if twice else ():
-        six = peer | {"dualStackAddressFamily": True, "peerAddress": str(one.ip6)}
-        found.append(custom_resource("BGPPeer", f"{one.name}-by-ipv6", "v1beta2", **six))
-    return found
+    for router in routers if twice else ():
+        over_ipv6 = peer | {"dualStackAddressFamily": True, "peerAddress": str(router.ip6)}
+        resources.append(custom_resource("BGPPeer", f"{router.name}-by-ipv6", "v1beta2", **over_ipv6))
+    return resources
 
 
 @asynccontextmanager

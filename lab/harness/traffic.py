@@ -38,11 +38,10 @@ INTERVAL_S: Final = 0.1
 """Between two requests of a patient client to a Service, in the lab and in the simulation."""
 PATIENT_LIMIT_S: Final = 8.0
 PORTS: Final = range(10_000, 59_999)
-"""Their number is a prime, so that even at a high rate a Service sees no port again soon."""
+"""The source ports. Their number is a prime, so that even at a high rate a Service sees no port again soon."""
 PORTS_PER_S: Final = 300
-"""Above the connection rate, so each connection gets a port that has been unused for minutes. A node that loses an IP never
-sees its connections close, and its stale conntrack entries would send a reused port to a backend that may be gone.
-"""
+"""How fast source_ports() advances. It exceeds the connection rate, so each port has been unused for minutes. A node that
+loses an IP never sees its connections close, and its stale conntrack entries could send a reused port to a dead backend."""
 ETH_P_ARP: Final = 0x0806
 _LINGER_ZERO: Final = struct.pack("ii", 1, 0)
 """SO_LINGER: closing sends a reset, so that no port stays in use after an attempt."""
@@ -65,7 +64,7 @@ class Protocol(StrEnum):
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A Service. Its requests take turns with the IPs and the protocols."""
+    """A Service. Its requests rotate through its IPs and protocols."""
 
     name: str
     ips: tuple[str, ...]
@@ -217,7 +216,7 @@ async def request_page(attempt: Attempt, port: int, limit_s: float, source_ip: s
                 detail = response.split(b"\r\n", 1)[0].decode(errors="replace") or "connection closed"
         except TimeoutError:
             detail = f"no answer within {limit_s:g} s"
-            late = _tcp_info(connection)[:2] == (_ESTABLISHED, 0)
+            late = _tcp_info(connection)[:2] == (_ESTABLISHED, 0)  # Connected, and all that was sent is acknowledged.
         except OSError as error:
             detail = os.strerror(error.errno) if error.errno else str(error)  # asyncio's own text hides which error it was.
         return _ended(attempt, connection, detail, late=late)
@@ -271,7 +270,7 @@ class Greetings:
 
 
 def _read_greeting(connection: socket.socket) -> str:
-    """Return what is wrong with it, if anything."""
+    """Read the server's first answer; return why the request failed, or an empty string."""
     try:
         answer = connection.recv(256)
     except BlockingIOError:  # The kernel has noted an ICMP error, and would repeat the SYN.

@@ -15,7 +15,7 @@ GRACE_PERIOD_S: Final = 20
 def container(
     name: str, *, answer: str = "{NODE} {ip}", pre_stop_s: float | None = None, port: int = server.PORT
 ) -> dict[str, Any]:
-    """Return a container with the server. That module explains the arguments."""
+    """Return a container with the server. The docstring of server.py explains the arguments."""
     program = Path(server.__file__).read_text(encoding="utf-8")
     command = ["python3", "-IS", "-c", program, str(port), answer]
     if pre_stop_s is not None:
@@ -32,10 +32,7 @@ def container(
 def workload(
     kind: str, runs: dict[str, Any], *, preferred_node: str = "", grace_period_s: int = GRACE_PERIOD_S
 ) -> dict[str, Any]:
-    """Return a DaemonSet, or a Deployment with one Pod, that runs a container and has its name.
-
-    Applying it starts an update.
-    """
+    """Return a DaemonSet or a one-Pod Deployment for the container `runs`, with its name. Applying it starts an update."""
     labels = {"app": runs["name"]}
     template = new_revision(preferred_node)
     template["metadata"]["labels"] = labels

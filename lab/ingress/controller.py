@@ -121,15 +121,15 @@ class Controller:
         return (found.data if found else None) or {}
 
     def _streams(self) -> tuple[list[Stream], list[str]]:
-        found: list[Stream] = []
+        streams: list[Stream] = []
         problems: list[str] = []
         for protocol, key in (("TCP", self._flags.tcp_services_configmap), ("UDP", self._flags.udp_services_configmap)):
-            some, errors = routing.streams(
+            listed, errors = routing.streams(
                 self._config_map(key), protocol=protocol, reserved=nginx.RESERVED, of=f"ConfigMap {key}"
             )
-            found += some
+            streams += listed
             problems += errors
-        return found, problems
+        return streams, problems
 
     def _certificates(self, ingresses: Sequence[Ingress]) -> tuple[dict[str, str], dict[str, tuple[str, ...]], list[str]]:
         """Return paths of PEM files and DNS names for the Secrets in use, and the problems of the others."""
@@ -160,10 +160,10 @@ class Controller:
 
     async def _report(self, ingress: Ingress, addresses: Sequence[Mapping[str, str]]) -> None:
         """Write the addresses of an Ingress into its status."""
-        now = [
+        current = [
             {"ip": each.ip} if each.ip else {"hostname": each.hostname} for each in ingress.status.load_balancer.ingress or ()
         ]
-        if now == list(addresses):
+        if current == list(addresses):
             return
         patch = {"status": {"loadBalancer": {"ingress": list(addresses)}}}
         meta = ingress.metadata

@@ -65,7 +65,7 @@ class Proxy:
         self._written = text
 
     async def _until_listening(self, process: asyncio.subprocess.Process) -> None:
-        """The next check would bind the same ports for a moment, and a starting nginx would miss the signal to reload."""
+        """Wait for nginx's start. Before that, `nginx -t` could take its ports, and it would miss the signal to reload."""
         pid_file = self._here / "nginx.pid"
 
         def has_started_or_ended() -> bool:

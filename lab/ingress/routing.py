@@ -21,7 +21,7 @@ DEFAULT_CLASS_ANNOTATION: Final = "ingressclass.kubernetes.io/is-default-class"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 _PLAIN_PATH: Final = re.compile(r"/[-A-Za-z0-9._~!$&()*+,=:@%/]*")
 _ANY_PATH: Final = re.compile(r"/([^\s\"\\]|\\[^\s\"])*")
-_WORD: Final = re.compile(r"[^a-zA-Z0-9]")
+_NON_WORD: Final = re.compile(r"[^a-zA-Z0-9]")
 
 
 class Match(Enum):
@@ -43,7 +43,7 @@ class Target:
     @property
     def upstream(self) -> str:
         """The name of the nginx upstream."""
-        return _WORD.sub("_", f"{self.namespace}-{self.service}-{self.port}")
+        return _NON_WORD.sub("_", f"{self.namespace}-{self.service}-{self.port}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +161,7 @@ def _target(ingress: Ingress, backend: Backend | None) -> Target | None:
 
 
 def _secret(ingress: Ingress, host: str, names: Mapping[str, Iterable[str]]) -> str | None:
-    """Return the Secret for a host: of the entry that names it, else one with a suitable certificate, else an empty text."""
+    """Return the Secret of the TLS entry that names a host, else one that covers it. "" is the default; None means no TLS."""
     for tls in ingress.spec.tls or ():
         if any(_covers(each, host) for each in tls.hosts or ()):
             return f"{ingress.metadata.namespace}/{tls.secret_name}" if tls.secret_name else ""
@@ -187,17 +187,17 @@ def addresses(target: Target, services: Mapping[str, Service], slices: Iterable[
     if port is None:
         return []
     family = (service.spec.ip_families or ("IPv4",))[0]
-    found = {
-        f"[{address}]:{number.port}" if ":" in address else f"{address}:{number.port}"
+    endpoints = {
+        f"[{address}]:{slice_port.port}" if ":" in address else f"{address}:{slice_port.port}"
         for each in slices
         if each.metadata.namespace == target.namespace and each.service_name == target.service and each.address_type == family
-        for number in each.ports or ()
-        if (number.name or "") == port.name and (number.protocol or "TCP") == protocol and number.port is not None
+        for slice_port in each.ports or ()
+        if (slice_port.name or "") == port.name and (slice_port.protocol or "TCP") == protocol and slice_port.port is not None
         for endpoint in each.endpoints or ()
         if endpoint.is_ready
         for address in endpoint.addresses
     }
-    return sorted(found)
+    return sorted(endpoints)
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +216,7 @@ class Stream:
 
 def streams(data: Mapping[str, str], *, protocol: str, reserved: Iterable[int], of: str) -> tuple[list[Stream], list[str]]:
     """Return the streams of a ConfigMap whose keys are ports and whose values are NAMESPACE/SERVICE:PORT, and its problems."""
-    found, problems = [], []
+    valid, problems = [], []
     for key, value in sorted(data.items()):
         words = re.fullmatch(r"\s*([-a-z0-9]+)/([-a-z0-9]+):([-a-z0-9]+)\s*", value)
         if not key.isdigit() or not 0 < int(key) < 65536:
@@ -226,5 +226,5 @@ def streams(data: Mapping[str, str], *, protocol: str, reserved: Iterable[int], 
         elif protocol == "TCP" and int(key) in reserved:
             problems.append(f"{of}: port {key} is reserved by the ingress controller")
         else:
-            found.append(Stream(int(key), protocol, Target(words[1], words[2], words[3])))
-    return found, problems
+            valid.append(Stream(int(key), protocol, Target(words[1], words[2], words[3])))
+    return valid, problems

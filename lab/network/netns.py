@@ -93,8 +93,8 @@ async def build(topology: Topology) -> None:
     async with asyncio.TaskGroup() as group:  # Before the first link, because a link copies its defaults when it is made.
         group.create_task(set_sysctls(topology.netns(SWITCH), _SWITCH_SYSCTLS), name="settle switch")
         for machine in topology.machines:
-            routes = isinstance(machine, Node) or machine in topology.routers
-            settings = _ROUTER_SYSCTLS if routes else _COMMON_SYSCTLS
+            forwards = isinstance(machine, Node) or machine in topology.routers
+            settings = _ROUTER_SYSCTLS if forwards else _COMMON_SYSCTLS
             group.create_task(set_sysctls(topology.netns(machine.name), settings), name=f"settle {machine.name}")
     async with namespaces.netlink(topology.netns(SWITCH)) as switch:
         await _link_up(switch, "lo")
@@ -185,10 +185,10 @@ async def attach_pod(topology: Topology, node: Node, *, pod: str, addresses: tup
         await _link_up(route, "lo")
         link = await _link_up(route, NODE_LINK)
         for address, gateway in zip(addresses, (node.pod_gateway, node.pod_gateway6), strict=True):
-            four = isinstance(address, IPv4Address)
+            is_ipv4 = isinstance(address, IPv4Address)
             await _add_address(route, link, ip_interface(str(address)))  # /32 or /128.
-            await route.route("add", dst=f"{gateway}/{32 if four else 128}", oif=link, scope="link" if four else "global")
-            await route.route("add", dst="0.0.0.0/0" if four else "::/0", gateway=str(gateway))
+            await route.route("add", dst=f"{gateway}/{32 if is_ipv4 else 128}", oif=link, scope="link" if is_ipv4 else "global")
+            await route.route("add", dst="0.0.0.0/0" if is_ipv4 else "::/0", gateway=str(gateway))
     return namespace
 
 
@@ -218,19 +218,19 @@ async def add_detour(topology: Topology, name: str) -> None:
     """Route a host's link through the existing taps of lab.delay: host, bridge, tap; tap, switch."""
     async with namespaces.netlink(topology.netns(SWITCH)) as switch:
         await switch.link("add", ifname=f"{DETOUR}{name}", kind="bridge")
-        side = await _link_up(switch, f"{DETOUR}{name}")
-        far, late = await _link_up(switch, f"{HOST_TAP}{name}"), await _link_up(switch, f"{SWITCH_TAP}{name}")
-        await switch.link("set", index=far, master=side)
-        await switch.link("set", index=late, master=await _index(switch, SWITCH_BRIDGE))
-        await switch.link("set", index=await _index(switch, name), master=side)
+        detour = await _link_up(switch, f"{DETOUR}{name}")
+        host_tap, switch_tap = await _link_up(switch, f"{HOST_TAP}{name}"), await _link_up(switch, f"{SWITCH_TAP}{name}")
+        await switch.link("set", index=host_tap, master=detour)
+        await switch.link("set", index=switch_tap, master=await _index(switch, SWITCH_BRIDGE))
+        await switch.link("set", index=await _index(switch, name), master=detour)
 
 
 async def remove_detour(topology: Topology, name: str) -> None:
     """Connect a host directly to the switch again; lab.delay removes its own taps."""
     async with namespaces.netlink(topology.netns(SWITCH)) as switch:
         await switch.link("set", index=await _index(switch, name), master=await _index(switch, SWITCH_BRIDGE))
-        for side in await switch.link_lookup(ifname=f"{DETOUR}{name}"):
-            await switch.link("del", index=side)
+        for detour in await switch.link_lookup(ifname=f"{DETOUR}{name}"):
+            await switch.link("del", index=detour)
 
 
 async def _set_port(topology: Topology, name: str, state: str) -> None:

@@ -1,8 +1,4 @@
-"""Runs nftables commands through libnftables.
-
-The proxier updates every node on each Service or endpoint change. Spawning nft costs 5 to 13 ms of CPU per node and would delay
-a new Service's first response; the library call costs 0.4 ms.
-"""
+"""Runs nftables commands through libnftables. A call costs 0.4 ms of CPU, and spawning nft would cost 5 to 13 ms."""
 
 from __future__ import annotations
 

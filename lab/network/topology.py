@@ -209,11 +209,11 @@ def plan(identity: str, *, nodes: int = 3, network: IPv4Network | None = None, c
         )
 
     def interfaces(offset: int) -> tuple[IPv4Interface, IPv6Interface]:
-        same_digits = int(str(offset), 16)
+        same_digits = int(str(offset), 16)  # .11 becomes ::11.
         return IPv4Interface((network[offset], network.prefixlen)), IPv6Interface((NETWORK6[same_digits], NETWORK6.prefixlen))
 
     pod_networks = zip(POD_NETWORK.subnets(new_prefix=24), POD_NETWORK6.subnets(new_prefix=64), strict=False)
-    next(pod_networks)
+    next(pod_networks)  # Skip subnet 0, so that node i has subnet i.
     return Topology(
         lab_id=identity,
         network=network,

@@ -28,17 +28,17 @@ class Connection(msgspec.Struct, kw_only=True):
 
 def forwarded(frames: Iterable[tuple[float, bytes]]) -> list[Connection]:
     """Return the TCP connections over IPv4 from one client to one service in a router's forwarded frames, oldest first."""
-    found: list[Connection] = []
-    open_: dict[int, tuple[int, Connection]] = {}
+    connections: list[Connection] = []
+    latest_by_port: dict[int, tuple[int, Connection]] = {}
     for at, frame in frames:
         start = _ETHERNET_SIZE + 4 * (frame[_ETHERNET_SIZE] & 0x0F)
         port, _, sequence, _, _, flags = _TCP.unpack_from(frame, start)
-        began, connection = open_.get(port, (None, None))
-        if connection is None or (flags & _SYN and sequence != began):
+        first_sequence, connection = latest_by_port.get(port, (None, None))
+        if connection is None or (flags & _SYN and sequence != first_sequence):  # A new SYN: the port is reused.
             connection = Connection(at=at, port=port, hops=[])
-            open_[port] = (sequence, connection)
-            found.append(connection)
+            latest_by_port[port] = (sequence, connection)
+            connections.append(connection)
         hop = frame[:6].hex(":")
         if hop not in connection.hops:
             connection.hops.append(hop)
-    return found
+    return connections

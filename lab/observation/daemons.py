@@ -25,8 +25,8 @@ TIMEOUT = aiohttp.ClientTimeout(total=2.0)
 async def statuses(paths: Paths) -> list[dict[str, Any]]:
     """Return the /status document of every daemon that answers."""
     folders = (paths.pods, *paths.hosts.glob("*/lib/kubelet/pods"))
-    found = [await _read(path) for folder in folders for path in sockets_below(folder)]
-    return [status for status in found if status is not None]
+    answers = [await _read(path) for folder in folders for path in sockets_below(folder)]
+    return [status for status in answers if status is not None]
 
 
 async def status_below(directory: Path) -> dict[str, Any] | None:
@@ -80,9 +80,9 @@ def shared_by(documents: Sequence[dict[str, Any]], ip: str, nodes: Collection[st
     return all(servers.get(node) == set(nodes) for node in nodes)
 
 
-def _announcers(found: Sequence[dict[str, Any]], nodes: frozenset[str]) -> dict[str, list[str]] | None:
+def _announcers(documents: Sequence[dict[str, Any]], nodes: frozenset[str]) -> dict[str, list[str]] | None:
     """Return the nodes that claim to announce each Service, once the speakers of all these nodes know each other; else None."""
-    speakers = {status["node"]: status for status in found if status.get("component") == "speaker"}
+    speakers = {status["node"]: status for status in documents if status.get("component") == "speaker"}
     if not nodes <= speakers.keys():
         return None
     announcing: dict[str, list[str]] = {}

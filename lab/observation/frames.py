@@ -1,4 +1,4 @@
-"""What the lab's judges know of a captured frame: ARP, NDP or memberlist. Pure; dissection.py makes these from bytes."""
+"""A captured frame, as the lab's checks see it: ARP, NDP or memberlist. Pure; dissection.py makes these from bytes."""
 
 from __future__ import annotations
 

@@ -74,16 +74,16 @@ def unanswered(frames: Sequence[Frame], address: str, *, until: float) -> list[A
 
     Senders are identified by IP address (RFC 826). To judge each request separately, send each from a different IP.
     """
-    open_: dict[str, Arp] = {}
-    found: list[Arp] = []
+    pending: dict[str, Arp] = {}
+    superseded: list[Arp] = []
     asked = {id(one) for one in arp_requests(frames, address)}
     for frame in frames:
         if not isinstance(frame, Arp):
             continue
         if id(frame) in asked and frame.at < until:
-            if frame.sender in open_:
-                found.append(open_[frame.sender])
-            open_[frame.sender] = frame
+            if frame.sender in pending:
+                superseded.append(pending[frame.sender])
+            pending[frame.sender] = frame
         elif frame.operation == 2 and frame.sender == address and not frame.gratuitous:
-            open_.pop(frame.target, None)
-    return sorted([*found, *open_.values()], key=lambda one: one.at)
+            pending.pop(frame.target, None)
+    return sorted([*superseded, *pending.values()], key=lambda one: one.at)

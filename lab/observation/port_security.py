@@ -18,7 +18,7 @@ _IPV6: Final = b"\x86\xdd"
 _ICMPV6: Final = 58
 _NEIGHBOR_MESSAGES: Final = (135, 136)
 _LINK_LAYER_OPTIONS: Final = (1, 2)
-_FIRST_OPTION: Final = 78
+_FIRST_OPTION: Final = 78  # After the headers of Ethernet (14), IPv6 (40) and the NDP message (24).
 
 
 class Offence(StrEnum):
@@ -43,7 +43,7 @@ class Port:
             return Offence.SOURCE_MAC
         ethertype = frame[12:14]
         if ethertype == _ARP:
-            return self._inspect(frame[22:28], frame[28:32])
+            return self._inspect(frame[22:28], frame[28:32])  # The sender's MAC address and IP.
         if ethertype == _IPV4 and not self._allows(frame[26:30]):
             return Offence.SOURCE_IP
         if ethertype == _IPV6:
@@ -54,10 +54,10 @@ class Port:
         source = frame[22:38]
         if not self._allows(source):
             return Offence.SOURCE_IP
-        if frame[20] != _ICMPV6 or frame[54] not in _NEIGHBOR_MESSAGES:
+        if frame[20] != _ICMPV6 or frame[54] not in _NEIGHBOR_MESSAGES:  # IPv6's next header, and the ICMPv6 type.
             return None
         is_advertisement = frame[54] == _NEIGHBOR_MESSAGES[1]
-        claimed_ip = frame[62:78] if is_advertisement else source
+        claimed_ip = frame[62:78] if is_advertisement else source  # An advertisement claims its target.
         option = frame[_FIRST_OPTION : _FIRST_OPTION + 8]
         names_mac = bool(option) and option[0] in _LINK_LAYER_OPTIONS
         return self._inspect(option[2:] if names_mac else self.mac, claimed_ip)
@@ -67,7 +67,7 @@ class Port:
         return None if is_own else Offence.PROXY_ANSWER
 
     def _allows(self, packed: bytes) -> bool:
-        """The unspecified address is the source of probes for IP conflicts."""
+        """Return whether the node may use an IP. It may use the unspecified one, as the source of probes for IP conflicts."""
         address = ip_address(packed)
         return address.is_unspecified or address in self.ips or any(address in pool for pool in self.pools)
 

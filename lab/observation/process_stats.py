@@ -13,12 +13,12 @@ _TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 def cpu_s(pid: int) -> float:
     """User and system time since its start, in seconds."""
-    clock = ~pid << 3 | 2  # clock_getcpuclockid(3): /proc counts only hundredths.
+    clock = ~pid << 3 | 2  # The ID that clock_getcpuclockid(3) returns. /proc counts only hundredths of a second.
     return time.clock_gettime(clock)
 
 
 def ended_children_cpu_s(pid: int) -> float:
-    """The same for its children that have ended."""
+    """User and system time of its children that have ended (cutime and cstime), in seconds."""
     return sum(map(int, _stat(pid)[13:15])) / _TICKS
 
 

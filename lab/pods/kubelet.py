@@ -56,7 +56,7 @@ log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class KubeletConfig:
-    """The directories of a kubelet, and the API server's address for its Pods."""
+    """What all kubelets of a lab share. `ca` is the certificate with which their Pods verify the API server."""
 
     topology: Topology
     paths: Paths

@@ -24,7 +24,7 @@ LEASE_EVERY: Final = 10
 HEARTBEAT_TIMEOUT_S: Final = 5.0
 _ARCHITECTURE: Final = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 _CAPACITY: Final = {"cpu": "1000", "memory": "1Ti", "pods": "250"}
-"""Nothing is enforced. It is so large that the scheduler spreads a workload evenly, whatever else runs on the nodes."""
+"""Not enforced. The capacity is so large that the scheduler spreads a workload evenly, whatever else runs on the nodes."""
 
 log = get_logger(__name__)
 

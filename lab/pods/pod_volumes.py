@@ -31,7 +31,7 @@ class Volumes:
         """Write the files of a Pod's volumes; return where each is, and the Secrets and ConfigMaps that were read.
 
         Raises:
-            Missing: one of them does not exist and is not optional.
+            MissingReferenceError: one of them does not exist and is not optional.
         """
         contents = await self._read_sources(pod)
         where: dict[str, Path] = {}
@@ -53,19 +53,19 @@ class Volumes:
         return where, contents
 
     async def _read_sources(self, pod: Pod) -> dict[tuple[str, str], podspec.CONTENTS]:
-        found: dict[tuple[str, str], podspec.CONTENTS] = {}
+        contents: dict[tuple[str, str], podspec.CONTENTS] = {}
         for source in podspec.sources(pod):
             try:
                 if source.kind == "secret":
                     secret = await self._client.get(resources.SECRETS, source.name, pod.metadata.namespace)
-                    found["secret", source.name] = podspec.contents_of(secret.data, encoded=True)
+                    contents["secret", source.name] = podspec.contents_of(secret.data, encoded=True)
                 else:
                     config_map = await self._client.get(resources.CONFIG_MAPS, source.name, pod.metadata.namespace)
-                    found["configmap", source.name] = podspec.contents_of(config_map.data, encoded=False)
+                    contents["configmap", source.name] = podspec.contents_of(config_map.data, encoded=False)
             except NotFound:
                 if not source.optional:
                     raise MissingReferenceError(f"{source.kind} {pod.metadata.namespace}/{source.name} not found") from None
-        return found
+        return contents
 
     async def _write_service_account(self, pod: Pod, directory: Path) -> Path:
         """Write the service account's token, CA certificate and namespace, once."""

@@ -121,21 +121,21 @@ def identity(pod: Pod, container: Container) -> Identity:
     Raises:
         PodError: it must not be root, but is.
     """
-    every, own = pod.spec.security_context, container.security_context or SecurityContext()
-    user = own.run_as_user if own.run_as_user is not None else every.run_as_user or 0
-    group = own.run_as_group if own.run_as_group is not None else every.run_as_group or 0
-    non_root = own.run_as_non_root if own.run_as_non_root is not None else every.run_as_non_root
+    shared, own = pod.spec.security_context, container.security_context or SecurityContext()
+    user = own.run_as_user if own.run_as_user is not None else shared.run_as_user or 0
+    group = own.run_as_group if own.run_as_group is not None else shared.run_as_group or 0
+    non_root = own.run_as_non_root if own.run_as_non_root is not None else shared.run_as_non_root
     if non_root and user == 0:
         raise PodError(f"container {container.name!r} has runAsNonRoot and would run as root; set runAsUser")
-    volumes = () if every.fs_group is None else (every.fs_group,)
-    return Identity(user, (group, *volumes, *every.supplemental_groups))
+    fs_groups = () if shared.fs_group is None else (shared.fs_group,)
+    return Identity(user, (group, *fs_groups, *shared.supplemental_groups))
 
 
 def files(contents: CONTENTS, items: Sequence[KeyToPath] | None, *, of: str, optional: bool) -> CONTENTS:
     """Return the files of a volume: every key, or only `items` under their paths.
 
     Raises:
-        Missing: an item's key does not exist.
+        MissingReferenceError: an item's key does not exist.
     """
     if items is None:
         return contents
@@ -169,7 +169,7 @@ def environment(container: Container, downward: Mapping[str, str], lookup: Looku
 
     Raises:
         PodError: a field that the lab does not know.
-        Missing: a Secret or ConfigMap key does not exist and is not optional.
+        MissingReferenceError: a Secret or ConfigMap key does not exist and is not optional.
     """
     env = dict(base)
     for variable in container.env or ():

@@ -105,15 +105,15 @@ def routes(router: Router, *texts: str) -> Routes:
     return ordered(found)
 
 
-def _parse_route(router: Router, seen: dict[str, Any]) -> ReceivedRoute:
-    hops = sorted(seen["nexthops"], key=lambda hop: not hop.get("used"))
-    standard = seen.get("community", {}).get("string", "").split()
-    large = seen.get("largeCommunity", {}).get("string", "").split()
+def _parse_route(router: Router, path: dict[str, Any]) -> ReceivedRoute:
+    hops = sorted(path["nexthops"], key=lambda hop: not hop.get("used"))
+    standard = path.get("community", {}).get("string", "").split()
+    large = path.get("largeCommunity", {}).get("string", "").split()
     return ReceivedRoute(
-        neighbor=by_name(router.neighbors, seen["peer"].get("interface") or seen["peer"]["peerId"]),
+        neighbor=by_name(router.neighbors, path["peer"].get("interface") or path["peer"]["peerId"]),
         next_hop=hops[0]["ip"],
-        as_path=tuple(asn for segment in seen["aspath"]["segments"] for asn in segment["list"]),
-        local_pref=seen.get("locPrf"),
+        as_path=tuple(asn for segment in path["aspath"]["segments"] for asn in segment["list"]),
+        local_pref=path.get("locPrf"),
         communities=frozenset((*(_WELL_KNOWN.get(word, word) for word in standard), *(f"large:{word}" for word in large))),
     )
 

@@ -54,12 +54,12 @@ def routes(router: Router, *texts: str) -> Routes:
     return ordered(found)
 
 
-def _parse_route(router: Router, seen: dict[str, Any]) -> ReceivedRoute:
-    attributes = {one["type"]: one for one in seen["attrs"]}
+def _parse_route(router: Router, path: dict[str, Any]) -> ReceivedRoute:
+    attributes = {one["type"]: one for one in path["attrs"]}
     standard = attributes.get(_COMMUNITIES, {}).get("communities", ())
     large = attributes.get(_LARGE, {}).get("value", ())
     return ReceivedRoute(
-        neighbor=by_name(router.neighbors, seen["neighbor-ip"]),
+        neighbor=by_name(router.neighbors, path["neighbor-ip"]),
         next_hop=(attributes.get(_NEXT_HOP) or attributes[_MP_REACH])["nexthop"],
         as_path=tuple(asn for segment in attributes[_AS_PATH].get("as_paths", ()) for asn in segment["asns"]),
         local_pref=attributes.get(_LOCAL_PREF, {}).get("value"),

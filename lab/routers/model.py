@@ -69,7 +69,7 @@ class Neighbor:
 class Router:
     """One router. `paths` is the ECMP limit for kernel routes; 0 installs none.
 
-    `more` is configuration in the program's own syntax, added at the end. With `asn` 0 it is all of it (FRR and BIRD).
+    `more` is configuration in the program's own syntax, added at the end. With `asn` 0, no BGP is generated (FRR, BIRD).
     """
 
     kind: Kind

@@ -233,7 +233,7 @@ async def _rolling(stage: Stage, address: str, index: int, what: str, act: Calla
         attempts = await _attempts(stage, began)
     names = {node.mac: node.name for node in stage.topology.nodes}
     bad = {one: [names[hop] for hop in _next_hops(one, connections)] for one in attempts if not (one.good or one.late)}
-    failed = {one: hops for one, hops in bad.items() if len(hops) < 2}
+    failed = {one: hops for one, hops in bad.items() if len(hops) < 2}  # With two next hops, a rehash has cut it.
     return RollingUpdate(
         run=index,
         what=what,

@@ -46,7 +46,7 @@ class FirstService(msgspec.Struct, frozen=True, kw_only=True):
         return (self.created, self.first_good)
 
     def seen(self) -> list[TimelineEvent]:
-        """The user's view."""
+        """Return the steps that the user sees."""
         return [
             TimelineEvent(at=self.created, where="client", kind="client", what="the Service is created"),
             TimelineEvent(at=self.assigned, where="client", kind="client", what=f"a watcher sees {self.address} in its status"),

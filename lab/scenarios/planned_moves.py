@@ -50,7 +50,10 @@ NEAR: Final = "lab-scenarios/near"
 
 
 class PlannedMove(msgspec.Struct, frozen=True, kw_only=True):
-    """One run. `failed` are requests that no move cut off; `path` the nodes that had the address, in order."""
+    """One run. `path` has the IP's owners in order, and `failed` the failed requests that no move cut off.
+
+    `questions` counts the ARP requests, and `both_s` is the longest time for which two nodes answered them.
+    """
 
     run: int
     move: str
@@ -84,14 +87,14 @@ class PlannedMove(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def flaws(self) -> list[str]:
         """Return the problems found; empty on success."""
-        found = [f"{len(self.failed)} requests failed: {'; '.join(self.failed[:5])}"] if self.failed else []
-        found += [f"{self.unanswered} of {self.questions} ARP requests got no reply"] if self.unanswered else []
-        found += [f"{self.unannounced} ARP replies from a node that had not announced the IP"] if self.unannounced else []
+        flaws = [f"{len(self.failed)} requests failed: {'; '.join(self.failed[:5])}"] if self.failed else []
+        flaws += [f"{self.unanswered} of {self.questions} ARP requests got no reply"] if self.unanswered else []
+        flaws += [f"{self.unannounced} ARP replies from a node that had not announced the IP"] if self.unannounced else []
         if len(self.path) != len(self.expected) or any(
-            w not in {n, ANY_NODE} for n, w in zip(self.path, self.expected, strict=True)
+            wanted not in {actual, ANY_NODE} for actual, wanted in zip(self.path, self.expected, strict=True)
         ):
-            found.append(f"the address went {' -> '.join(self.path)}, not {' -> '.join(self.expected)}")
-        return found
+            flaws.append(f"the address went {' -> '.join(self.path)}, not {' -> '.join(self.expected)}")
+        return flaws
 
     def __str__(self) -> str:
         flaws = "".join(f"\n  {flaw}" for flaw in self.flaws)
@@ -125,8 +128,8 @@ class WatchedService:
         client, stage = self.stage.client, self.stage
 
         def moved() -> str | None:
-            found = stage.owner_by_mac(client.mac_of(self.address))
-            return None if found == node else found
+            owner = stage.owner_by_mac(client.mac_of(self.address))
+            return None if owner == node else owner
 
         return await client.until(moved, what=f"{self.address} away from {node}")
 
@@ -155,7 +158,7 @@ async def _exclude(watched: WatchedService, owner: str) -> list[str]:
 
 
 async def _prefer(watched: WatchedService, owner: str) -> list[str]:
-    """A changed preference, and a changed nodeSelector."""
+    """Move the IP to another node and back twice: by a preference, and then by a nodeSelector."""
     other = next(node.name for node in watched.stage.topology.nodes if node.name != owner)
     selector = {"matchLabels": {HOSTNAME: other}}
     try:
@@ -367,7 +370,7 @@ async def set_election(stage: Stage, kind: str | None) -> None:
 
 
 async def _near(stage: Stage, without: frozenset[str]) -> None:
-    """Label the web servers of all nodes but these."""
+    """Give the label NEAR to the web servers of all nodes but these."""
     pods, _ = await stage.kube.list(PODS, namespace=NAMESPACE)
     for pod in pods:
         if (pod.metadata.labels or {}).get("app") == BACKENDS:

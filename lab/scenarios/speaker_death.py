@@ -42,7 +42,7 @@ class SpeakerDeath(msgspec.Struct, frozen=True, kw_only=True):
         return (self.killed, self.ended)
 
     def seen(self) -> list[TimelineEvent]:
-        """The cause."""
+        """Return the kill as an event of the timeline."""
         return [TimelineEvent(at=self.killed, where=self.owner_before, kind="fault", what="speaker killed with SIGKILL")]
 
     def __str__(self) -> str:

@@ -41,11 +41,11 @@ TIMEOUT_S: Final = 300
 
 
 async def _measure(commands: str, is_done: Callable[[], bool], *work: Coroutine[Any, Any, object]) -> str:
-    """Run the speaker's tasks until `ip` has run the commands, and `is_done`."""
+    """Run the speaker's tasks until `ip` has run the commands and `is_done()` holds; return their CPU time as text."""
     adding = await asyncio.create_subprocess_exec("ip", "-batch", "-", stdin=subprocess.PIPE)
     began, longest_s = time.process_time(), 0.0
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
-        tasks = [group.create_task(one) for one in work]
+        tasks = [group.create_task(coroutine) for coroutine in work]
         added = group.create_task(adding.communicate(commands.encode()))
         while not (is_done() and added.done()):
             before = time.process_time()

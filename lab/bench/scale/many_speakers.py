@@ -43,9 +43,9 @@ class Client:
         self.ips = [POOL[1 + number].packed for number in range(services)]
         self.owner: dict[bytes, str] = {}
         self.moves: list[tuple[float, bytes]] = []
-        """When an IP was announced by another node than before."""
+        """The time and the IP of each announcement that came from another node than before."""
         self.flooded = 0
-        """Frames for a node's MAC address."""
+        """How many frames for a node's MAC address have arrived here, which only flooding causes."""
         self._node_of = {bytes.fromhex(one.mac.replace(":", "")): one.name for one in lab.topology.nodes}
         self._replies: defaultdict[bytes, set[str]] = defaultdict(set)
         self._ip = lab.topology.client.ip
@@ -56,12 +56,12 @@ class Client:
     def _receive(self) -> None:
         frame, at = arp.receive(self._socket)
         self.flooded += frame[:6] in self._node_of
-        node, ip = self._node_of.get(frame[22:28]), frame[28:32]
+        node, ip = self._node_of.get(frame[22:28]), frame[28:32]  # ARP's sender MAC address and sender IP.
         if int.from_bytes(frame[12:14]) != ETHERTYPE_ARP or node is None:
             return
         if frame[:6] == self._mac:
             self._replies[ip].add(node)
-        elif ip == frame[38:42] and self.owner.get(ip) != node:
+        elif ip == frame[38:42] and self.owner.get(ip) != node:  # Gratuitous ARP: the target IP is the sender's.
             self.owner[ip] = node
             self.moves.append((at, ip))
 
@@ -140,6 +140,7 @@ class Run:
         return dead, marked
 
     async def _phase(self, title: str, action: Callable[[], Awaitable[None]], then_s: float, watched: str = "") -> None:
+        """Run the action, wait `then_s`, and record a column. `watched` names the node whose packet rate is shown."""
         client, was_on = self._client, set(self._on)
         self._read_logs()
         client.moves.clear()
@@ -148,8 +149,9 @@ class Run:
         host, began = HostLoad(), time.time()
         await action()
         await asyncio.sleep(then_s)
-        took_s, now, (dead, marked) = time.time() - began, self._lab.ports(), self._read_logs()
-        received = {name: (now[name][1] - ports[name][1]) / took_s for name in self._on}
+        took_s, ports_after, (dead, marked) = time.time() - began, self._lab.ports(), self._read_logs()
+        received = {name: (ports_after[name][1] - ports[name][1]) / took_s for name in self._on}
+        # An IP has to move if it had no owner, or if its old or new owner went on or off in this phase.
         due = {ip for ip in client.ips if ip not in owners or {owners[ip], client.owner[ip]} & (self._on ^ was_on)}
         moved = {ip: at - began for at, ip in reversed(client.moves) if ip in due}
         used_s = statistics.mean(self._speakers[name].cpu_s() - cpu.get(name, 0) for name in self._on)

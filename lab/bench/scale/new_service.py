@@ -28,9 +28,9 @@ from speaker.decide.election import elect
 DOWNLOAD: Final = downloads.for_api_server
 prepare: Final = large_site.enter_own_namespaces
 FIRST_REAL: Final = 1
-"""The stubs send their gossip as node 0."""
+"""The number of the first node with a real speaker. Node 0 has none, because the stubs send their gossip in its name."""
 SERVICES_MAX: Final = 5000
-"""The pool has no more IPs for each winner."""
+"""With more Services, a node would run out of pool IPs whose election it wins."""
 METALLB_SERVICES_MAX: Final = 1000
 """With more, MetalLB needs minutes to write its first status objects."""
 QUIET_S: Final = 3.0
@@ -60,7 +60,7 @@ class Services:
             await self._lab.add_node(node, str(address_of(number)))
 
     async def add(self, pause_s: float = 0) -> None:
-        """Create one more."""
+        """Create one more Service, and then pause."""
         number = self.created
         self.created += 1
         node = self.winners[number % len(self.winners)]

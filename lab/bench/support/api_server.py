@@ -1,4 +1,4 @@
-"""etcd and kube-apiserver without a lab."""
+"""Runs etcd and kube-apiserver for a benchmark that needs no whole lab."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def latencies(client: socket.socket, addresses: Sequence[IPv4Address]) -> list[f
             if not select.select([client], [], [], 1.0)[0]:
                 raise RuntimeError(f"{target} was not answered")
             frame = client.recv(2048)
-            if frame[:6] == CLIENT_MAC and frame[28:32] == target.packed:
+            if frame[:6] == CLIENT_MAC and frame[28:32] == target.packed:  # The reply to us: its sender IP is the target.
                 break
         took.append(1000 * (time.perf_counter() - began))
     return took

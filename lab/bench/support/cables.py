@@ -40,7 +40,7 @@ def member_command(name: str, bind: str, profile: str, secret: Path, seeds: Iter
 
 @contextmanager
 def cables(count: int, profile: str, *, serf: bool = False) -> Iterator[Cables]:
-    """Yield members that see each other."""
+    """Yield a cluster of `count` members, once they all see each other."""
     with ExitStack() as stack:
         ring = Cables(stack, count, profile, serf=serf)
         wait_for(ring.converged, "all members see each other")

@@ -68,7 +68,7 @@ class Lab:
 
 @asynccontextmanager
 async def lab() -> AsyncIterator[Lab]:
-    """Yield a new one."""
+    """Yield a new Lab, whose API server has our CRDs, their namespace and a pool."""
     with tempfile.TemporaryDirectory() as folder:
         async with api_server(Path(folder, "api")) as server:
             for text in crd.files().values():

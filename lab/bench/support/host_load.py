@@ -22,7 +22,7 @@ class HostLoad:
         self._text = ""
 
     def percents(self) -> tuple[int, int]:
-        """Return how much of the CPU time since its creation was used on this host, and how much was stolen."""
+        """Return the percentages of CPU time used on this host, and stolen from it, since its creation or the last str()."""
         passed = [after - before for after, before in zip(_times(), self._before, strict=True)]
         idle, waiting, stolen = (100 * passed[index] / max(sum(passed), 1) for index in (_IDLE, _IOWAIT, _STOLEN))
         return round(100 - idle - waiting - stolen), round(stolen)

@@ -20,10 +20,10 @@ from lab.waiting import until
 
 METALLB: Final = "MetalLB"
 COMPONENT: Final = "recommended"
-"""It gives a checkout of 0.14 the install that is the default today."""
+"""The Kustomize component that turns the manifests of release 0.14 into today's default install."""
 _WORKLOADS: Final = frozenset({"DaemonSet", "Deployment"})
 _LASTING: Final = frozenset({"CustomResourceDefinition", "Namespace"})
-"""Deleting these would take long, and the pools with it."""
+"""The kinds that stay between installs: deleting them would take long, and would delete the pools too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,13 +68,13 @@ async def installed(stage: Stage, install: Install, nodes: Sequence[str]) -> Asy
             affinity = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
             document["spec"]["template"]["spec"]["affinity"] = {"nodeAffinity": affinity}
     lasting = [document for document in documents if document["kind"] in _LASTING]
-    passing = [document for document in documents if document["kind"] not in _LASTING]
+    removable = [document for document in documents if document["kind"] not in _LASTING]
     stage.user.apply_documents(lasting)
-    stream = "\n".join(map(json.dumps, passing))
+    stream = "\n".join(map(json.dumps, removable))
     stage.user.run("create", "--filename=-", "--validate=false", stdin=stream)
     await stage.until_speakers_ready()
     yield
-    stage.user.delete_documents(document for document in passing if document["kind"] in _WORKLOADS)
+    stage.user.delete_documents(document for document in removable if document["kind"] in _WORKLOADS)
     await until(lambda: not stage.pods("speaker-") and not stage.pods("controller-"), f"the Pods of {install} to end")
     stage.user.run("delete", "--filename=-", "--ignore-not-found", "--wait=false", stdin=stream)
 

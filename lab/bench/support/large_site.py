@@ -90,7 +90,7 @@ class LargeSite:
 
     @contextlib.asynccontextmanager
     async def running(self, pool: str, fill: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-        """Build the network and start the API server. Unless an earlier run has, install the CRDs and RBAC, and call `fill`."""
+        """Build the network and start the API server. With a new state, install the CRDs and RBAC, and call `fill`."""
         await netns.build(self.topology)
         async with self._server:
             served = await self.start_api_server()

@@ -12,7 +12,7 @@ from lab.observation import daemons
 from lab.waiting import wait_for
 
 WITHOUT: Final = ("bgp-local", "bgp-cluster", "bgp-files")
-"""The targets without the annotation."""
+"""The targets without direct server return. Each has a twin with it, whose name starts with DIRECT."""
 WEB_TARGETS: Final = ("bgp-local", DIRECT + "bgp-local", "bgp-cluster", DIRECT + "bgp-cluster")
 
 
@@ -30,7 +30,7 @@ def settle(bed: Testbed) -> None:
 
 
 def wait_for_shares(bed: Testbed, ips: Collection[str]) -> None:
-    """Without shares, an annotated Service works like the baseline, and the comparison would say nothing."""
+    """Wait until all nodes hold shares of these IPs. Until then, direct server return works like plain multipath."""
 
     def all_nodes_hold_shares() -> bool:
         statuses = asyncio.run(daemons.statuses(bed.cluster.paths))

@@ -41,7 +41,7 @@ class Meter:
             self.columns[product]["idle: millicores"] = 1000 * self._idle[product]
 
     async def events(self, what: str, event: Callable[[], Awaitable[None]], count: int = 1, also: str = "") -> None:
-        """Record the CPU time per event, and possibly `also` the log or the download."""
+        """Record the CPU time per event. `also` adds a row: "log" the bytes logged, "download" those from the API server."""
         cpu, ports, began = self._cpu_s(), self._lab.ports(), time.monotonic()
         logs = {product: one.log.stat().st_size for product, one in self.speakers.items()}
         for _ in range(count):
@@ -61,15 +61,15 @@ class Meter:
 
     def end(self) -> None:
         """Record the memory, and stop the speakers."""
-        for product, one in self.speakers.items():
+        for product, speaker in self.speakers.items():
             self.columns[product] |= {
-                "end: peak RSS, MiB": status_mib(one.pid, "VmHWM"),
-                "end: anonymous RSS, MiB": anonymous_mib(one.pid),
+                "end: peak RSS, MiB": status_mib(speaker.pid, "VmHWM"),
+                "end: anonymous RSS, MiB": anonymous_mib(speaker.pid),
             }
-            one.kill()
+            speaker.kill()
 
     def _cpu_s(self) -> dict[str, float]:
-        return {product: one.cpu_s() for product, one in self.speakers.items()}
+        return {product: speaker.cpu_s() for product, speaker in self.speakers.items()}
 
     async def _until_quiet(self) -> None:
         async with asyncio.timeout(600):

@@ -167,9 +167,9 @@ def none(count: int) -> float:
 def write(folder: Path, name: str, title: str, rows: Sequence[Row], figures: Mapping[str, Any]) -> tuple[Path, Path]:
     """Write NAME.json and NAME.svg; return their paths."""
     folder.mkdir(parents=True, exist_ok=True)
-    found = [{"what": row.what, "measured": row.measured, "promised": row.target, "kept": row.kept} for row in rows]
+    results = [{"what": row.what, "measured": row.measured, "promised": row.target, "kept": row.kept} for row in rows]
     data, picture = folder / f"{name}.json", folder / f"{name}.svg"
-    data.write_text(json.dumps({"title": title, "rows": found, "figures": figures}, indent=1) + "\n", encoding="utf-8")
+    data.write_text(json.dumps({"title": title, "rows": results, "figures": figures}, indent=1) + "\n", encoding="utf-8")
     picture.write_text(svg(title, rows), encoding="utf-8")
     return data, picture
 

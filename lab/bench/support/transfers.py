@@ -39,7 +39,7 @@ def limited(bed: Testbed, machine: str, interface: str) -> Iterator[None]:
 
 
 def throughput_mbit(bed: Testbed, target: str, transfer: Callable[[float, HTTPConnection], int]) -> float:
-    """Run a transfer on many connections at once. It gets the time from which to count, and returns its bytes."""
+    """Return the total Mbit/s of many connections. `transfer` gets the time from which to count, and returns its bytes."""
     with connect(bed, target) as connections, ThreadPoolExecutor(CONNECTIONS) as pool:
         start = time.monotonic() + WARM_UP_S
         size = sum(pool.map(partial(transfer, start), connections))

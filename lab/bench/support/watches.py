@@ -32,9 +32,9 @@ class Addresses:
 
     async def follow(self) -> None:
         """Watch until cancelled."""
-        some, version = await self._client.list(SERVICES)
-        for one in some:
-            self._take(one)
+        services, version = await self._client.list(SERVICES)
+        for service in services:
+            self._take(service)
         async for event in self._client.watch(SERVICES, resource_version=version, timeout_s=3000):
             if event.object is not None:
                 self._take(event.object)

@@ -1,4 +1,4 @@
-"""The dimensions: for each, the API objects that make it large."""
+"""The dimensions in which a cluster can grow, such as Services or ports, and the API objects that make each one large."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ ROUTER: Final = LAN[1]
 FIRST_IP: Final = POOL[10]
 NODES: Final = elect(FIRST_IP, map(NodeName, ("node-a", "node-b", "node-c")), {})
 VICTIM, ME, THIRD = NODES
-"""In layer 2, FIRST_IP moves to the measured speaker when the victim dies."""
+"""The node that dies, the measured speaker's node, and one more. In layer 2, FIRST_IP moves from VICTIM to ME."""
 SURVIVORS: Final = (ME, THIRD)
 ENDPOINTS_PER_SLICE: Final = 100
 _MORE_NODES: Final = LAN[8192]
 _FIRST_WORKER: Final = 25
-"""With these names, the measured speaker is one of the few among 50 that take over a part of the victim's share."""
+"""The number in the first added Node's name. It is chosen so that, among 50 Nodes, ME takes over a part of VICTIM's share."""
 _PODS: Final = IPv4Address("10.64.0.1")
 _SHARED: Final = {"metallb.io/allow-shared-ip": "games"}
 _DIRECT: Final = {DIRECT_RETURN: "true"}
@@ -167,7 +167,7 @@ def _edits(count: int) -> list[Burst]:
 
 @dataclass(frozen=True)
 class Dimension:
-    """`bursts` takes a size and whether the mode is BGP, and returns what arrives."""
+    """One way to grow. `usual` is a typical size. `bursts` takes a size and whether the mode is BGP, and returns the input."""
 
     name: str
     usual: int

@@ -15,7 +15,7 @@ Meter: TypeAlias = Callable[[], float]
 
 TURNS_MAX: Final = 100_000
 _TURN_S: Final = 1e-8
-"""asyncio fires a timer up to a nanosecond early. On a clock that stood quite still, its owner would set it again for ever."""
+"""The time that a turn takes. asyncio fires timers up to 1 ns early, so on a stopped clock one could repeat for ever."""
 
 
 class _Selector(selectors.DefaultSelector):
@@ -31,7 +31,7 @@ class _Selector(selectors.DefaultSelector):
 
 
 class MeteredLoop(asyncio.SelectorEventLoop):
-    """Its clock all but stands still while there is work, and then jumps to the next timer."""
+    """An event loop whose clock hardly moves while there is work, and then jumps to the next timer."""
 
     def __init__(self, meter: Meter) -> None:
         self._meter = meter

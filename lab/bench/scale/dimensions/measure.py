@@ -39,12 +39,12 @@ class Phase(StrEnum):
     NODE_DEATH = "a node dies"
     UNRELATED_AFTER_DEATH = "unrelated, node dead"
     RULE_CHANGE = "Pod change, node dead"
-    """Of a small Service with a Pod on the dead node. Traffic steering then rewrites the rules of all such Services."""
+    """A small Service with a Pod on the dead node changes. Traffic steering then rewrites the rules of all such Services."""
     DELETION = "deletion"
 
 
 class Cost(NamedTuple):
-    """In the unit of the meter."""
+    """The work of a phase, and of its longest turn of the event loop, in the unit of the meter."""
 
     total: float
     longest_turn: float

@@ -46,7 +46,7 @@ class Result(msgspec.Struct, frozen=True):
     udp_moved: int | None = None
     """The flows to the Service's UDP twin that were answered by another Pod; None without a twin."""
     udp_silent: int = 0
-    """Those that got no answer any more."""
+    """How many of the UDP flows got no answer any more."""
     cpu_percents: tuple[int, int] = (0, 0)
     """The host's CPU time during the run: used, and stolen by the hypervisor."""
     errors: int = 0
@@ -131,7 +131,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
 
 
 def causes(unanswered: Sequence[Connection], placement: stacked.Placement, power_cut_at: float) -> dict[str, int]:
-    """Count broken connections by what the dead node had to do with them. It cannot have had a request that was sent later."""
+    """Count broken connections by cause: the dead node had accepted them, or may have had their request, or neither."""
     counts = dict.fromkeys((ACCEPTED, IN_PROGRESS, OTHER), 0)
     for request in unanswered:
         if placement.announcer == placement.victim and request.opened_at < power_cut_at:
@@ -146,6 +146,7 @@ def causes(unanswered: Sequence[Connection], placement: stacked.Placement, power
 def _over(
     bed: Testbed, scenario: Scenario, traffic: Traffic, held: Connections, applied: float, backend: DeadBackend | None
 ) -> bool:
+    """Return whether the run may end: its limit has passed, or traffic is clean and a passing fault has left no trace."""
     now = time.monotonic()
     if now > applied + scenario.limit_s:
         return True
@@ -157,6 +158,6 @@ def _over(
         return True
     if not bed.on_usual_nodes(traffic) or not bed.cluster.rolled_out("default"):
         return False
-    returned = time.monotonic()  # A return may just have reset the open connections, or begun to drop new ones.
+    returned = time.monotonic()  # An IP's return may just have reset the open connections, or begun to drop new ones.
     time.sleep(scenario.timeout_s + 0.5)
     return held.all_answered(since=returned) and clean_for_s(traffic, applied, scenario.timeout_s) >= CLEAN_S

@@ -28,7 +28,7 @@ ROWS: Final = {
     "BGP, `Local`": ("bgp-local", "routed-local"),
     "BGP": ("bgp-cluster", "routed-cluster"),
 }
-"""The rows of a fault. Of several targets, the worst in each run counts."""
+"""The table rows of a fault, by where the IP is, each with its targets. Of several targets, the worst in each run counts."""
 _FURTHER_MEASURES: Final[dict[str, Callable[[Result], float | None]]] = {
     "longest wait (s)": lambda one: one.longest_wait_s,
     "UDP flows moved": lambda one: one.udp_moved,
@@ -58,7 +58,7 @@ def runs(results: Sequence[Result], *key: str) -> list[Result]:
 
 
 def tables(results: Sequence[Result]) -> str:
-    """Return a table of lasting and one of passing faults, where metallb-py is worse than MetalLB, and the load."""
+    """Return the tables of lasting and of passing faults, the host's load, and a line wherever MetalLB did better."""
     products = [one for one in PRODUCTS if any(result.product == one for result in results)]
     lines, worse = [], []
     for lasting in (True, False):
@@ -156,9 +156,9 @@ def chart(results: Sequence[Result]) -> str:
     parts = [_text(LEFT, 20, f"Failed connections after {CHARTED[shown]}")]
     base, width = 30, SECONDS * SECOND_WIDTH
     for product, title in PRODUCTS.items():
-        if not (found := runs(results, product, *shown)):
+        if not (product_runs := runs(results, product, *shown)):
             continue
-        run, base = sorted(found, key=lambda one: one.lost_s)[len(found) // 2], base + PANEL_HEIGHT
+        run, base = sorted(product_runs, key=lambda one: one.lost_s)[len(product_runs) // 2], base + PANEL_HEIGHT
         parts.append(f'<g font-weight="bold">{_text(LEFT, base - BAR_HEIGHT - 8, f"{title}: {run.lost_s:g} s lost")}</g>')
         for y, label in ((base, "0"), (base - BAR_HEIGHT, "100 %")):
             parts += [f'<path d="M{LEFT} {y}h{width}" stroke="#ccc"/>', _text(LEFT - 6, y + 4, label, "end")]

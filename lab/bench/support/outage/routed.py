@@ -1,7 +1,7 @@
 """The testbed that compares BGP modes. Every product gets the same router.
 
 The router is FRR, because BIRD 2.0 cannot combine BFD with graceful restart. It offers both to every product, but only
-MetalLB's FRR mode, `plain-bfd` and `direct-return` use them. The Services of the last also have direct server return.
+MetalLB's FRR mode, `plain-bfd` and `direct-return` use both. The Services of `direct-return` also have direct server return.
 
 Two products have no BFD and the default hold time: `route-failover`, with that annotation and graceful restart, and
 `metallb-defaults`, in native mode. All others have HOLD_TIME_S.

@@ -40,7 +40,7 @@ def make(
     cni: Cni = Cni.BRIDGE,
     policies: bool = False,
 ) -> bool:
-    """Return whether all runs were made. One that fails is skipped, and the rest get a new cluster."""
+    """Run the scenarios and empty their list; return whether all ran. After one that fails, the rest get a new cluster."""
     complete, layout = True, SCENARIOS[scenarios[0]].layout
     while scenarios:
         with fresh_cluster(product, saved.parent, proxy_mode=proxy_mode, cni=cni, **LAYOUTS[layout]) as cluster:

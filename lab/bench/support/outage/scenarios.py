@@ -72,10 +72,7 @@ def _kube_proxy_hangs(bed: Testbed) -> Iterator[None]:
 
 
 def _slow_proxy(bed: Testbed) -> None:
-    """The node's Pods are not ready until its kubelet corrects that, which its kube-proxy learns late.
-
-    They serve throughout.
-    """
+    """Mark the victim's Pods not ready, and stall its kube-proxy while the kubelet corrects that. They serve throughout."""
     cluster = bed.cluster
     kubelet = cluster.component(bed.victim, "kubelet")
     chosen = ("--selector=app in (web, ingress)", f"--field-selector=spec.nodeName={bed.victim}")
@@ -141,18 +138,18 @@ class Scenario:
 
     title: str
     fault: Callable[[Testbed], events.Lasting | None]
-    """If it returns a context, that ends after the measurement."""
+    """Causes the fault. If it returns a context manager, the measurement runs within that."""
     targets: tuple[str, ...] = (*EACH_NODE, *DIRECT_RETURN)
     lasting: bool = False
-    """The fault is still there meanwhile. Otherwise it is over, and the run includes the return of the IPs."""
+    """Whether the fault lasts throughout the run. If not, the run includes the return of the IPs."""
     watch_s: float = 5
     """The run lasts at least this long, to see late harm."""
     limit_s: float = 30
-    """Connections that still fail then mean "no recovery"."""
+    """The run ends after this long at the latest. Connections that still fail then mean "no recovery"."""
     timeout_s: float = TIMEOUT_S
     layout: str = "standard"
     products: tuple[str, ...] = ("default", "metallb")
-    """The products that run it unless the command line names it."""
+    """The products for which it runs by default, that is, when the command line does not name the scenario."""
     role: Role | None = None
     """The victim's role behind an ingress controller. The run then lasts until Traefik has dropped the victim's Pod."""
     asks_what_if: bool = False
