@@ -210,7 +210,7 @@ def _tasks(
     usual: dict[str, Any] = {"dirty": stores.dirty, "log": get_logger("reflector"), "failures": configuration.failures}
     # Whatever can take an IP away is read consistently: the API server's watch cache may be arbitrarily stale.
     consistent: dict[str, Any] = usual | {"consistent": True}
-    # Only this watch is short. If it overruns, it reveals a hung API server to the others.
+    # Only this watch has a short timeout. A hung API server fails to end it on time, and so is noticed for all watches.
     services = Reflector(
         client, observe.REDUCED_SERVICES, stores.services, fingerprint=observe.service_fingerprint, **consistent
     )
@@ -272,7 +272,7 @@ def _tasks(
 
 
 def _after_first_try(leadership: LeaderElector, informer: Work) -> Work:
-    """Start an informer once it is known whether we lead: a single replica then lists only once."""
+    """Delay an informer until the first attempt to get the Lease. A new leader needs a fresh list, so this saves a second."""
 
     async def mirror() -> None:
         await leadership.tried.wait()

@@ -72,7 +72,7 @@ def pod_view(pod: RawObject) -> PodView:
 
 
 def is_only_replica(pods: Mapping[ObjectKey, PodView], own_key: ObjectKey) -> bool:
-    """Return whether a Pod is known, and no other one has its ServiceAccount and runs or is about to."""
+    """Return whether our own Pod is the only one of its ServiceAccount that is not ending; False if it is not in `pods`."""
     own = pods.get(own_key)
     if own is None:
         return False

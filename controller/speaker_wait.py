@@ -1,7 +1,7 @@
 """Holds back the first allocation while the first speakers are starting, because only they know the nodes' default gateways.
 
-A new installation often gets its pools and Services at once. No client waits longer for it: without a speaker, nothing is
-announced.
+A new installation often gets its pools and Services at once. The wait costs clients nothing: until a speaker runs, no IP is
+announced anyway.
 """
 
 from __future__ import annotations

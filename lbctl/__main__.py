@@ -89,11 +89,11 @@ def _dispatch(arguments: list[str], until_exit: ExitStack, *, own_process: bool)
         guess = f"did you mean {similar[0]!r}? " if similar else ""
         print(f"lbctl: unknown subcommand {name!r}; {guess}run `lbctl --help` for usage", file=sys.stderr)
         return EXIT_ERROR
-    with importing() if own_process else nullcontext():  # It changes the state of the whole process.
+    with importing() if own_process else nullcontext():  # importing() changes the state of the whole process.
         parser = build_parser([name])
     options = parser.parse_args(arguments)
     until_exit.enter_context(advice.for_cluster(cluster_flags(options)))  # An error's message may advise a command too.
-    with guarded():  # Not the parser, which has colours of its own since Python 3.14.
+    with guarded():  # This escapes control characters. The parser stays outside, as it prints colours since Python 3.14.
         status: int = options.run(options)
     return status
 

@@ -38,12 +38,12 @@ class Applications:
     routing: Routing = field(default_factory=Routing)
     """The other routes, and their Gateways."""
     pod_settings: tuple[PodInfo, ...] | None = None
-    """The Pods with their labels and flags, which say how a controller serves a route. They are read only if there is one."""
+    """The Pods with their labels and flags, which say how a controller serves a route. None if there are no routes."""
     volumes: tuple[workloads.PersistentVolume, ...] = ()
     deployments: tuple[workloads.Deployment, ...] = ()
-    """Both only refine what is said about a single Pod, and are empty if they could not be listed."""
+    """These and the volumes only refine the forecast for a Service's last Pods. They are empty if they could not be listed."""
     csi_drivers: tuple[workloads.CsiDriver, ...] = ()
-    """They are read only if a volume has one."""
+    """They are read only if some volume uses CSI."""
     survey: Survey = field(default_factory=Survey)
     """The objects that the routes refer to."""
 

@@ -296,7 +296,7 @@ class CertificateRotator:
 
 
 def _ownership_of(secret: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a Secret's labels and annotations, except for kubectl's copy of it, which may hold a key that was deleted."""
+    """Return a Secret's labels and annotations. kubectl's last-applied copy is left out: it may hold an old private key."""
     metadata = secret["metadata"]
     annotations = dict(metadata.get("annotations") or {})
     annotations.pop("kubectl.kubernetes.io/last-applied-configuration", None)

@@ -1,4 +1,4 @@
-"""Fits the remedy of a code to one Service, so that it names only fields and objects that the Service has. Pure."""
+"""Fits the general remedy of an error code (config/codes.py) to one Service, naming only what that Service has. Pure."""
 
 from __future__ import annotations
 
@@ -215,7 +215,7 @@ def _annotation(service: Service, name: str) -> str:
 
 
 def _interfaces(service: Service, facts: Facts) -> str:
-    """Return the remedy of LB038, with the advertisements that list interfaces, and those that the nodes have."""
+    """Return the remedy of LB038. It names the advertisements that list interfaces, and the interfaces that the nodes have."""
     advertisements = advertisements_of(observe.service(service), compiled(facts).config)
     listing = [advertisement.name for advertisement in advertisements.layer2 if advertisement.interfaces]
     if not listing:

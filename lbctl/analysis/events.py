@@ -103,8 +103,7 @@ def _outage_s(event: Event, previous: str, successor: str, facts: Facts) -> floa
         for takeover in facts.speaker(node).takeovers or ():
             same_move = takeover.address in addresses and abs(takeover.announced_at - at) <= MAX_SKEW_S
             outage_s = takeover.outage_s
-            # The new node records an outage, and the old one a handover. Their other records are about the next or the last
-            # move.
+            # The new node records a move with an outage, and the old node one without. Other records are about other moves.
             recorder = successor if outage_s else previous
             if same_move and node == recorder:
                 outages_s.append(outage_s)

@@ -32,9 +32,9 @@ class Finding:
     advisory: bool = field(default=False, compare=False)
     """Whether a check reports it as a warning: nothing shows that a client is harmed or that the installation is broken."""
     cause: str = field(default="", compare=False)
-    """What its repeats on other nodes or for other Services have in common with it; see repeats.py."""
+    """What is wrong, without the node or the Service. repeats.py merges the findings that have the same."""
     place: str = field(default="", compare=False)
-    """Its node, as a list of such repeats names it."""
+    """Its node, as a merged finding lists it."""
     service: str = field(default="", compare=False)
     """The Service that its message begins with."""
     pool: str = field(default="", compare=False)
@@ -71,7 +71,7 @@ class Finding:
 
 
 def relayed(code: str, message: str, advice: str = "") -> Finding:
-    """Return a finding in a daemon's words. Its Events, conditions and /status have no field for the IPs that they mean."""
+    """Return a finding with a daemon's message. Its IPs are parsed from that text, because no field of the source has them."""
     words = message.replace(",", " ").replace(";", " ").split()
     words += [word.removesuffix(":") for word in words]  # Colons cannot be separators, because IPv6 addresses have them.
     return Finding(code, message, advice, ips=frozenset(parse_ips(words)))

@@ -33,7 +33,7 @@ _WAITS_OF_A_NEW_SPEAKER: Final = frozenset(
         Reason.WON_ELECTION,
     }
 )
-"""The last two mean that the others have elected it, and that it has yet to announce."""
+"""Why a starting speaker does not announce yet. The last two mean that it is elected already, but has yet to announce."""
 Numbers = dict[str, int | None]
 
 

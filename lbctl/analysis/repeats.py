@@ -13,10 +13,7 @@ NAMED_MAX: Final = 10
 
 
 def merged(findings: Iterable[Finding]) -> list[Finding]:
-    """Return a finding for each cause, with those of one remedy together.
-
-    It has the severity of the first that it stands for.
-    """
+    """Return one finding for each cause, grouped by remedy. Each has the severity of the first finding merged into it."""
     by_fix: dict[tuple[str, str], dict[str, list[Finding]]] = {}
     for finding in findings:
         by_cause = by_fix.setdefault((finding.code, finding.remedy), {})
@@ -34,7 +31,7 @@ def merged_by_severity(
 
 
 def restated(findings: Sequence[Finding], beside: Iterable[Finding] = ()) -> tuple[Finding, ...]:
-    """Return the findings, with "all nodes are excluded" in place of "this node is", if that is among or `beside` them."""
+    """Replace "this node is excluded" (LB034) by "all nodes are" (LB065), if the latter is in `findings` or in `beside`."""
     all_excluded = next((finding for finding in (*findings, *beside) if finding.code == "LB065"), None)
     if all_excluded is None:
         return tuple(findings)

@@ -40,7 +40,7 @@ class Hosts:
         return self.owner is not None and (all_identified or self.owner in self.nodes_by_mac.values())
 
     def wrong_host(self, macs: Sequence[str], *, connections_fail: bool) -> Finding | None:
-        """Return the finding for one or more replies. If none is known to be a node's, it takes harm to make it a failure."""
+        """Return a finding if several hosts reply, or the wrong one. If none is a node, it warns unless connections fail."""
         protocol = "ARP" if self.address.version == 4 else "NDP"
         hosts = {self.nodes_by_mac.get(mac, mac): self.who(mac) for mac in macs}  # A node's MAC addresses count once.
         if len(hosts) > 1:

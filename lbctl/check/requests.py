@@ -1,7 +1,7 @@
 """Finds Services in files that would stay pending, by running the controller's allocation on empty pools. Pure.
 
 All findings are warnings, because the cluster may have more than the files. Whatever a patch or a template may change is
-reported as not checked.
+reported as not checked. A unit is a set of files that are applied together, such as one kustomization.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _REMEDIES: Final = {
     Reason.UNKNOWN_POOL: "unless the pool is defined elsewhere, correct the name or create the IPAddressPool",
     Reason.WRONG_FAMILY: "correct the request, or spec.ipFamilies and spec.ipFamilyPolicy",
 }
-"""The refusals that files prove, the most telling first. Those about namespaces and labels depend on how they are applied."""
+"""The refusals that files alone prove, the most telling first. Others depend on the namespace and labels in the cluster."""
 _RENDER: Final = "pipe the rendered objects, with the pools, to lbctl check -"
 
 

@@ -78,7 +78,7 @@ def _of_each_document(
 def _of_units(
     documents: Sequence[Document], units: Sequence[Unit], resources: Sequence[ObjectRef]
 ) -> Iterator[tuple[Document, Problem]]:
-    """Yield the problems of each unit's configuration, and those that Services have with its pools."""
+    """Yield the problems of each unit (the files that are applied together), and those that Services have with its pools."""
     load_balancers = [document for document in documents if at(document.value, "spec.type", "") == "LoadBalancer"]
     for unit in units:
         compiled = unit.compiled

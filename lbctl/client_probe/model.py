@@ -1,4 +1,4 @@
-"""What a client sees of an IP. None always means that something was not checked."""
+"""Defines the results of testing an IP from a client. None always means that something was not checked."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ class Outcome(StrEnum):
     REFUSED = "refused"
     SILENT = "silent"
     STALLED = "stalled"
+    """The connection opened, but our next packet, a FIN, was never acknowledged."""
     UNREACHABLE = "unreachable"
 
 

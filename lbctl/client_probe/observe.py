@@ -29,7 +29,7 @@ DATAGRAMS: Final = 3
 """For each UDP port. Linux limits ICMP errors to a burst of six."""
 _DNS_QUERY: Final = bytes.fromhex("6c62 0000 0001 0000 0000 0000 00 0002 0001")
 """Asks for the NS records of the root, without recursion. A DNS server ignores an empty datagram, but replies to this."""
-_FIN_WAIT1: Final = 4
+_FIN_WAIT1: Final = 4  # Linux's TCP state while our FIN is not acknowledged. The state is the first byte of TCP_INFO.
 _RECVERR: Final = {4: (0, 11), 6: (41, 25)}
 """The level and number of Linux's IP_RECVERR and IPV6_RECVERR, which Python names only from 3.14."""
 
@@ -158,7 +158,7 @@ def _icmp_error(connection: socket.socket, version: int) -> IcmpError | None:
     except (OSError, ValueError):
         return None
     sender = str(ip_address(report[20:24] if version == 4 else report[24:40]))
-    icmp_type, icmp_code = report[5:7]
+    icmp_type, icmp_code = report[5:7]  # The fields ee_type and ee_code.
     match version, icmp_type, icmp_code:
         case (4, 3, 3) | (6, 1, 4):
             return IcmpError(sender, Icmp.PORT_UNREACHABLE)

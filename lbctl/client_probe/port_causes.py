@@ -128,7 +128,7 @@ def _from_evidence(number: int, seen: Observation, target: Target) -> Iterator[F
 
 
 def _sent_by_node(error: IcmpError | None, target: Target) -> bool:
-    """Once kube-proxy has translated a packet, the node's errors about it come from the external IP."""
+    """Return whether a node sent an ICMP error. After kube-proxy's translation, a node's errors come from the external IP."""
     if error is None:
         return False
     return error.sender == str(target.address) or error.sender in target.nodes_by_ip
@@ -168,7 +168,7 @@ def _icmp_cause(number: int, error: IcmpError, seen: Observation, target: Target
 
 
 def _may_be_a_node(error: IcmpError, seen: Observation, target: Target) -> bool:
-    """No router lies before an IP that is on-link. For another IP, it takes the Nodes' addresses to tell."""
+    """Return whether an unidentified sender may be a node: no router lies on the way, or the Nodes' IPs are unknown."""
     if seen.route is not None and error.sender == seen.route.gateway:
         return False
     return seen.path is Path.ON_LINK or not target.nodes_by_ip
@@ -211,7 +211,7 @@ def _silence(number: int, seen: Observation, target: Target) -> Iterator[Finding
 
 
 def _admits(port: Port, source: str) -> bool:
-    """kube-proxy applies only the ranges of the client's own family."""
+    """Return whether loadBalancerSourceRanges admits a client. kube-proxy applies only the ranges of the client's family."""
     with suppress(ValueError):
         client = ip_address(source)
         ranges = [ip_network(text.strip(), strict=False) for text in port.source_ranges]

@@ -20,7 +20,7 @@ from lbctl.routes.url import Url, ip_of
 
 ADDRESSES_MAX: Final = 3
 _PROXY_HEADER: Final = b"PROXY UNKNOWN\r\n"
-"""It claims no source IP."""
+"""A valid header of the PROXY protocol that claims no source IP."""
 _NOT_UNDERSTOOD: Final = frozenset({None, 400})
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})\b")
 _DEFAULT_CERTIFICATES: Final = (b"TRAEFIK DEFAULT CERT", b"Kubernetes Ingress Controller Fake Certificate")

@@ -102,7 +102,7 @@ def has_failed(exchange: Exchange) -> bool:
 
 
 def _symptom(exchange: Exchange) -> int:
-    """Return the status. A controller that waits longer than we do would answer 504."""
+    """Return the HTTP status; 0 without one. Our timeout for the response counts as the 504 that the controller would send."""
     if exchange.timed_out and exchange.phase is Phase.RESPONSE:
         return 504
     return exchange.status or 0
@@ -117,15 +117,15 @@ def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iter
     for section in path.sections:
         for finding in section.findings:
             if finding.code == "LB207":
-                continue  # The handshake has shown more.
-            if finding.code == "LB218":
+                continue  # _certificate() judges certificates, from the real handshake.
+            if finding.code == "LB218":  # The server expects the PROXY protocol.
                 if symptom not in {0, 400}:
                     continue  # The controller has understood the request, so a proxy has added the header.
                 is_cause = exchange.needs_proxy_header or not finding.advisory
-            elif finding.code == "LB208":
+            elif finding.code == "LB208":  # The name leads elsewhere.
                 is_cause = has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
             elif succeeded or exchange.phase is Phase.TLS or section.stage is Stage.CONNECTION or finding.code in _STATUS_ONLY:
-                is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"
+                is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"  # The Gateway or route is not accepted.
             else:
                 is_cause = not finding.advisory or finding.code in _WARNINGS_THAT_EXPLAIN.get(symptom, ())
             yield replace(finding, advisory=not is_cause)
@@ -189,7 +189,7 @@ def _backend_ports_are_open(path: RequestPath) -> bool:
 
 
 def _hints(survey: Survey, path: RequestPath) -> list[str]:
-    """A name that does not resolve is a finding of its own."""
+    """Return the hops' hints, except that for a name which does not resolve: judge() makes a finding of that."""
     return [hop.hint for hop in path.hops if hop.hint and (survey.resolved or hop.name != "name")]
 
 

@@ -39,7 +39,7 @@ class Port:
 
     @property
     def connections(self) -> int:
-        """How many connections it takes to try a given path, except with MISS_CHANCE."""
+        """How many connections it takes until the chance that none has tried a given path is at most MISS_CHANCE."""
         paths = ASSUMED_PATHS if self.paths is None else self.paths
         return math.ceil(math.log(MISS_CHANCE, 1 - 1 / paths)) if paths > 1 else CONNECTIONS_MIN
 

@@ -49,7 +49,7 @@ def judge(seen: Observation, target: Target) -> Verdict:
         passed.append(f"UDP port {join_limited([str(port) for port in answering], 5)} replies")
     if not passed:
         return Verdict("UNKNOWN", "too little could be checked", skipped=skipped)
-    is_covered = not gaps if count else not skipped
+    is_covered = not gaps if count else not skipped  # Without a TCP connection, even what no probe can show counts as a gap.
     status = "OK" if is_covered and not warnings else "WARN"
     return Verdict(status, ", and ".join(passed), (), warnings, skipped)
 
@@ -149,7 +149,7 @@ def _route(seen: Observation, target: Target) -> Iterator[Finding]:
 
 
 def _unused(seen: Observation, target: Target) -> Iterator[Finding]:
-    """An IP that no Service has needs no fault of the network to be dead. A router may translate one that is not on-link."""
+    """Yield a finding if nobody answers for an IP that no Service has. That explains the silence without any network fault."""
     answers = seen.replies or seen.answering_udp_ports or seen.outcomes & {Outcome.ACCEPTED, Outcome.REFUSED}
     was_tried = seen.replies is not None or seen.ports
     if target.unused and was_tried and not answers and str(seen.address) not in target.nodes_by_ip:

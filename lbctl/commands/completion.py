@@ -9,6 +9,7 @@ from argcomplete.shell_integration import shellcode
 
 from lbctl.options import EXIT_OK
 
+# The last line of output, ":4", tells kubectl not to fall back to file names.
 KUBECTL: Final = """#!/bin/sh
 # For `kubectl lb`: save this as an executable named kubectl_complete-lb in your PATH.
 kubectl-lb complete -- "$@" 2>/dev/null

@@ -49,7 +49,7 @@ def _last_seen(event: Event, facts: Facts, output: str) -> str:
 
 
 def _object(event: Event, output: str) -> str:
-    """Most Events are about Services, so their kind is left out."""
+    """Return an Event's object. Most are Services, so that kind is shown only with -o wide."""
     if output == "wide":
         return event.object
     return event.object.removeprefix("Service ")

@@ -1,4 +1,4 @@
-"""Lets flags stand before the subcommand, as kubectl does. Only the subcommands' parsers know them, so they are moved."""
+"""Lets flags stand before the subcommand, as kubectl does. It moves them behind it, where its parser accepts them."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def for_completion(before: Sequence[str], prefix: str) -> list[str]:
         return words
     is_value = bool(before) and _abbreviates(before[-1], _common_flags_with_value())
     is_common_flag = _is_flag(prefix) and not _abbreviates(prefix, _OWN_FLAGS)
-    return ["pools", *before] if is_value or is_common_flag else []  # pools has the common flags, and no others.
+    return ["pools", *before] if is_value or is_common_flag else []  # `pools` stands in, as it has just the common flags.
 
 
 def _subcommand_position(arguments: Sequence[str]) -> int | None:
-    """Return where the subcommand is, or else a word that may be a misspelled one. A context can be named `status`."""
+    """Return the index of the subcommand, or else of a possible typo. Flags' values are skipped, as in `--context status`."""
     with_value = _common_flags_with_value()
     candidates = []
     for position in range(1, len(arguments)):

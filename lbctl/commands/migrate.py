@@ -195,7 +195,7 @@ def _upgrades(migration: Plan, namespace: str, options: argparse.Namespace, conn
 def _switch_with_manifests(
     migration: Plan, documents: Sequence[Document], options: argparse.Namespace, connection: Mapping[str, str]
 ) -> Block | None:
-    """Return None while a rollout would replace the speakers of frr-k8s, whose sessions must move node by node."""
+    """Return the commands for a MetalLB from manifests. With frr-k8s, None until its rollout is paused, to go node by node."""
     speakers = migration.applied
     if speakers is None or (migration.with_frr_k8s and not applied.is_paused(speakers)):
         return None
@@ -276,10 +276,11 @@ def _data(migration: Plan, upgrades: Sequence[Upgrade], block: Block | None, unr
 def _save(options: argparse.Namespace) -> int:
     file: Path = options.file
     live = interruptible.run(replaced_objects(credentials(options)))
+    # The ServiceAccount status-reader is ours. A switch creates it before it overwrites any of MetalLB's roles.
     theirs = [document for document in live if reference(document).name != "status-reader"]
     workloads = list(components(theirs))
     runs_ours = any(workload.ours for workload in workloads)
-    has_begun = runs_ours or len(theirs) < len(live)  # kubectl creates that ServiceAccount before it overwrites a role.
+    has_begun = runs_ours or len(theirs) < len(live)
     if has_begun and file.exists():
         print(f"Kept {file}, because the switch has begun.")
         return EXIT_OK

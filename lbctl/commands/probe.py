@@ -47,7 +47,7 @@ from lbctl.subjects import Kind
 from metallb_py.kube.client import KubeClient
 
 TIMEOUT_S: Final = 4.0
-"""A router reports a host as unreachable after 3 s."""
+"""The default of --timeout. It outlasts the 3 s after which a router reports a host as unreachable."""
 TIMEOUT_MAX_S: Final = 60.0
 _UDP_WORDS: Final = {Outcome.ACCEPTED: "answered", Outcome.SILENT: "no reply"}
 

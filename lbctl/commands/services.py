@@ -92,7 +92,7 @@ class Watch:
             print(format_data(asdict(row), self._output, indent=None))
 
     def _print_lines(self, changed: list[Row]) -> None:
-        """The rows that were shown before are formatted too, so that the columns stay aligned with them."""
+        """Print the changed rows. The earlier ones are formatted too, but not printed, so that the columns stay aligned."""
         table = format_rows([*changed, *self._shown.values()], with_namespace=self._namespace is None, wide=True)
         header, *lines = table.splitlines()
         if not self._has_header:
@@ -121,7 +121,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _watch(options: argparse.Namespace) -> NoReturn:
-    """Only the first read must succeed: a failover is watched while nodes and API servers go down."""
+    """Print changes until Ctrl-C. Only the first read must succeed, as API servers may go down during a watched failover."""
     facts = collect.collect_facts(options)
     watch = Watch(_namespace(options), options.output)
     watch.show(facts)

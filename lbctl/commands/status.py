@@ -29,7 +29,7 @@ SETTLE_S = 10.0
 
 
 def _state(facts: Facts, *, after_rollout: bool) -> Overview:
-    """Return the overview. Creating a pool is the step after an installation, so then only a waiting Service is a failure."""
+    """Return the overview. After a rollout, a missing pool is only a warning: users create their pools after installing."""
     state = overview(facts, explanations(facts))
     if not after_rollout or NO_POOL not in state.findings:
         return state
@@ -151,7 +151,7 @@ def choose_settled(samples: Iterable[Facts]) -> Facts:
     """Return the first facts without a problem in which all features pass; else the last without a problem; else the last.
 
     Some clusters never have all features, and waiting for those must not change the exit status.
-    Speakers need some seconds to find the tunnel's port closed, and `make deploy` should name that.
+    It also waits for the speakers' test of the tunnel, which takes seconds, so that `make deploy` can report a closed port.
     """
     without_problem = None
     for facts in samples:

@@ -32,7 +32,7 @@ class View:
     summary: tuple[str, str]
     figures: Mapping[str, str]
     findings: tuple[tuple[str, Finding], ...]
-    """Each after its level, FAIL or WARN."""
+    """Pairs of a level, FAIL or WARN, and a finding."""
     more_findings: int
     pools: tuple[PoolUsage, ...]
     services: tuple[tuple[Explanation, PacketPath], ...]

@@ -291,7 +291,7 @@ def _status_port(container: Mapping[str, Any]) -> int:
 
 
 def _daemon_problem(status: Mapping[str, Any], container: Mapping[str, Any]) -> str:
-    """Return why a daemon does not run. For an image without a registry, the kubelet's message hides the remedy."""
+    """Return why a daemon does not run. A localhost/ image must be loaded, which the kubelet's pull error does not say."""
     problem = pod_problem(status)
     if "ImagePull" in problem and str(container.get("image")).startswith("localhost/"):
         return f"its node lacks the image (load it there, as with `make deploy NODES=…`); {problem}"

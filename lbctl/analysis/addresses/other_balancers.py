@@ -1,4 +1,4 @@
-"""Finds other load balancers, and says how to keep each from our Services without taking the API server's IP away. Pure."""
+"""Finds other load balancers, and advises how to stop each from serving Services while the API server keeps its IP. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _API_SERVER_PORT: Final = 6443
 
 
 def running(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
-    """Yield a finding for each product among these Pods. It is a warning if that serves only one class."""
+    """Yield a finding for each load balancer among these Pods; only a warning if it is limited to a loadBalancerClass."""
     first_pods: dict[tuple[str, bool], PodInfo] = {}
     for pod in pods:
         fragment = _fragment(pod)
@@ -84,7 +84,7 @@ def _leaves_services_alone(pod: PodInfo) -> bool:
 
 
 def _without_services(pod: PodInfo) -> str:
-    """Never advise removing kube-vip: a ConfigMap or a file may turn on its other role, unseen."""
+    """Return the remedy for kube-vip. It must stay: a setting that lbctl cannot see may make it hold the API server's IP."""
     is_holder = kube_vip.settings(pod.settings, pod.arguments)["cp_enable"] == "true"
     holds = "also holds" if is_holder else "may also hold"
     return f"Set svc_enable=false in this Pod's DaemonSet or static manifest. Do not remove it: it {holds} the API server's IP."

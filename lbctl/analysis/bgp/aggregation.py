@@ -1,4 +1,4 @@
-"""Warns about the Local Services of a cluster that routers reach only by an aggregate (config/aggregation.py). Pure."""
+"""Warns about Local Services that have only an aggregate route, and no host route (config/aggregation.py). Pure."""
 
 from __future__ import annotations
 

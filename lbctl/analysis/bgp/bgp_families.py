@@ -17,7 +17,7 @@ from speaker.decide.reason import Reason
 
 
 def unadvertised(key: str, address: IPAddress, announcing: Announcers, facts: Facts) -> Finding | None:
-    """Return why no session carries an IP; None if one does, or if the Service is kept from all of them for other reasons."""
+    """Return why no BGP session carries an IP; None if one does, or if no session is meant for the Service at all."""
     first = None
     for obstacle in _obstacles(key, address, announcing, facts):
         if obstacle is None:
@@ -27,7 +27,7 @@ def unadvertised(key: str, address: IPAddress, announcing: Announcers, facts: Fa
 
 
 def for_unannounced(key: str, address: IPAddress, facts: Facts) -> Finding | None:
-    """Return the same for a Service that is not announced because of its family. Without /status, the BGPPeers show why."""
+    """Return why no session carries an IP of a Service that nobody announces: from /status, else from the BGPPeers."""
     if reported := unadvertised(key, address, Announcers(), facts):
         return reported
     for peer in compiled(facts).config.peers:

@@ -20,7 +20,7 @@ _TIMERS: Final = f"Or use BFD, or set the BGPPeer's spec.holdTime to {RECOMMENDE
 
 
 def hold_time_s(peer: Peer, facts: Facts, default_s: int = HOLD_TIME_S) -> float:
-    """Return the longest hold time that a BGPPeer's sessions have negotiated, or else its own. Without one it is infinite."""
+    """Return the longest hold time that a BGPPeer's sessions have negotiated, or else the configured one. 0 means infinity."""
     negotiated: list[float] = []
     for bgp in bgp_reports(facts).values():
         session = bgp.peers.get(peer.name)
@@ -31,25 +31,25 @@ def hold_time_s(peer: Peer, facts: Facts, default_s: int = HOLD_TIME_S) -> float
 
 
 def slow_peers(facts: Facts) -> Iterator[Finding]:
-    """Yield the BGPPeers that would feed a dead node for long, and what keeps route failover from preventing that."""
+    """Yield the BGPPeers that would long keep a dead node's routes, and what keeps route failover from outbidding those."""
     config = compiled(facts).config
     is_annotated = any(advertisement.route_failover for advertisement in config.bgp_advertisements)
-    of_speakers = route_failover.speaker_obstacle(facts) if is_annotated else ""
-    if of_speakers:
-        yield Finding("LB232", of_speakers)
+    speaker_obstacle = route_failover.speaker_obstacle(facts) if is_annotated else ""
+    if speaker_obstacle:
+        yield Finding("LB232", speaker_obstacle)
     for peer in config.peers:
         hold_s = hold_time_s(peer, facts)
         if route_failover.has_bfd(peer, facts) or hold_s <= RECOMMENDED_HOLD_TIME_S:
             continue
         until = f"until the hold timer expires, up to {hold_s:g} s" if hold_s < math.inf else "indefinitely, as holdTime is 0"
         text = f"BGPPeer {peer.name} has no BFD{' that is up' if peer.bfd_profile else ''}: a dead node's routes stay {until}"
-        of_router = route_failover.asn_obstacle(peer, facts)
+        asn_obstacle = route_failover.asn_obstacle(peer, facts)
         if not is_annotated or route_failover.lacking(config, peer):
             advice = route_failover.advice(peer, facts)
             yield Finding("LB066", text, f"{advice} {_TIMERS}" if advice else "")
-        elif of_router:
-            yield Finding("LB232", f"{text}, because {of_router}")
-        elif of_speakers:
+        elif asn_obstacle:
+            yield Finding("LB232", f"{text}, because {asn_obstacle}")
+        elif speaker_obstacle:
             yield Finding("LB066", text)
         elif not bgp_reports(facts):
             yield Finding("LB066", f"{text}, unless route failover works, which is not checked without the speakers' /status")

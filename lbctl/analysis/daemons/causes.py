@@ -116,12 +116,12 @@ def bind_errors(facts: Facts) -> list[Finding]:
 def memberlist_findings(facts: Facts) -> list[Finding]:
     """Return why speakers are missing from the memberlist cluster."""
     causes = visible(facts)
-    keyless: set[str] = set()
+    with_other_key: set[str] = set()
     for gossip in facts.sections(lambda status: status.gossip).values():
-        keyless.update(gossip.other_key)
+        with_other_key.update(gossip.other_key)
     findings = list(causes.values())
     findings += (Finding("LB053", text) for text in key_mismatches(facts.statuses))
-    explained = causes.keys() | keyless
+    explained = causes.keys() | with_other_key
     for member in members(facts):
         # A speaker that is cut off itself misses all others, which says nothing about them.
         observers = _missed_by(member, facts) - explained
@@ -214,7 +214,7 @@ def _cut_off(name: str, status: SpeakerStatus) -> Finding | None:
 
 
 def _node_down(name: str, facts: Facts) -> Finding | None:
-    """Return the cause if a Node is NotReady. While its kubelet reports that and its speaker answers, it explains nothing."""
+    """Return the cause if a Node is NotReady; None if the node is evidently up, as its kubelet and its speaker still report."""
     node = _nodes(facts).get(name)
     ready = condition(node, "Ready")
     if node is None or ready is None or ready.status == "True":

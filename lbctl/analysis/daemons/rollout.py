@@ -22,7 +22,7 @@ MINUTES_PER_POD = 2
 
 
 def awaited(facts: Facts, workloads: Sequence[Workload] | None) -> list[str]:
-    """Return a line for each part of the installation that is still rolling out. Without the workloads, its Pods must do."""
+    """Return a line for each component that is still rolling out. If `workloads` is None, only its Pods' readiness counts."""
     down = _nodes_not_ready(facts)
     lines = []
     for component in COMPONENTS:

@@ -28,7 +28,7 @@ def of_service(key: str, facts: Facts) -> str:
 
 
 def from_events(key: str, facts: Facts) -> str:
-    """Return the same from the Service's Events, unless the controller has reported another outcome since."""
+    """Return why a Service's status update failed, from its Events; empty if a later Event reports another outcome."""
     reasons = {"StatusWriteFailed", "IPAllocated", "AllocationFailed"}
     outcomes = [event for event in facts.about(key).events if event.reason in reasons]
     if outcomes and outcomes[-1].reason == "StatusWriteFailed":

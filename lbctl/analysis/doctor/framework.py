@@ -33,9 +33,9 @@ class Check:
     advisory: bool = False
     """Whether its findings are warnings, which leave the exit status at 0."""
     unverified: Callable[[Facts], Iterable[str]] = lambda _: ()
-    """What it could not check; with any, the result is not OK but UNKNOWN."""
+    """Returns what the check could not verify. If there is anything, its result is UNKNOWN instead of OK."""
     untestable: Callable[[Facts], Iterable[str]] = lambda _: ()
-    """What it cannot check even in a healthy cluster. That is counted, but leaves the result as it is."""
+    """Returns what it cannot verify even in a healthy cluster. That is listed as not checked, but the result may be OK."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +113,7 @@ def run_check(check: Check, facts: Facts) -> CheckResult:
 
 def without_repeats(results: Sequence[CheckResult]) -> list[CheckResult]:
     """Return the results with all findings of a code merged under one check: the first that fails with it, or else warns."""
-    homes: dict[tuple[str, str], int] = {}
+    homes: dict[tuple[str, str], int] = {}  # By subject and code, the index of the result that gets those findings.
     failures: defaultdict[int, list[Finding]] = defaultdict(list)
     warnings: defaultdict[int, list[Finding]] = defaultdict(list)
     for index, result in enumerate(results):

@@ -1,4 +1,4 @@
-"""What the checks of the cluster and the configuration leave out, although they find nothing wrong. Pure."""
+"""Names the gaps of doctor's checks: what a check could not verify, although it found nothing wrong. Pure."""
 
 from __future__ import annotations
 

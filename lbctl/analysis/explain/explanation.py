@@ -55,7 +55,7 @@ class Step:
     fact: str
     by: str
     restates_hop: bool = False
-    """Whether the text of a hop says the same, so that only JSON shows it."""
+    """Whether a hop of the packet's path (hops.py) says the same. Only JSON then shows this step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Explanation:
     reason: str
     detail: str
     lead: str
-    """The start of `sentence`: its IPs, and who announces them or why nobody does."""
+    """The start of `sentence`: the Service's IPs, and who announces them or why nobody does."""
     routers: Mapping[str, Sequence[str]] = field(default_factory=dict)
     chain: tuple[Step, ...] = ()
     findings: tuple[Finding, ...] = ()
@@ -188,14 +188,14 @@ def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) 
     for label, finding in added:
         warned_codes = {warning.code for warning in warnings}
         if finding.code == "LB068" and "LB009" in warned_codes:
-            continue  # The controller has said the same about all nodes.
+            continue  # LB068 says that one node is outside the IP's subnet; the controller's LB009 says that all are.
         if causes.get(finding.text) is Label.WARNING:
             causes[finding.text] = label  # A probe confirms a warning.
         if label is Label.WARNING:
             warnings.append(finding)
         else:
             findings.append(finding)
-        harmful_conflict = label is Label.CONFLICT and finding.code != "LB091"
+        harmful_conflict = label is Label.CONFLICT and finding.code != "LB091"  # A node that has the IP still forwards.
         if label is Label.BROKEN or harmful_conflict:
             broken = True
         repeats_detail = label is Label.CAUSE and explanation.detail and finding.text.endswith(explanation.detail)

@@ -215,7 +215,7 @@ def _existing(name: str, names: Sequence[str]) -> str:
 
 
 def _with_findings(hop: Hop, findings: Sequence[Finding], explanation: Explanation) -> Hop:
-    """A port that is known not to work has failed, even if that is only a warning for the Service as a whole."""
+    """Return the hop with its findings. One that has failed stays so, even if they are only warnings for the whole Service."""
     if not findings:
         return hop
     fails = hop.state is State.FAIL or any(finding in explanation.findings for finding in findings)

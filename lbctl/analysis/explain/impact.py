@@ -22,7 +22,7 @@ def for_clients(explanation: Explanation, *, a_hop_fails: bool) -> str:
     if explanation.broken:
         return _with_titles("Some or all connections fail", explanation.findings)
     problems = (*explanation.findings, *explanation.warnings)
-    harmful = [problem for problem in problems if problem.explains(~Symptom.NONE)]
+    harmful = [problem for problem in problems if problem.explains(~Symptom.NONE)]  # Those with any symptom at all.
     if harmful or a_hop_fails:
         return _with_titles("Connections may fail", harmful)
     return _with_titles("No client is known to be affected", problems)

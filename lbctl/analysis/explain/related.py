@@ -27,8 +27,9 @@ from lbctl.analysis.services.announcements import announcers, condition
 from lbctl.facts.model import Facts
 
 _ABOUT_ITS_NODES: Final = frozenset({"LB036", "LB041", "LB044"})
+"""Findings whose cause may lie with the speakers that announce the Service, or are elected for it."""
 _ABOUT_ANY_NODE: Final = frozenset({"LB031", "LB032", "LB033", "LB037"})
-"""Findings whose cause may lie with the speakers: with those that announce the Service or are elected, or with any."""
+"""Findings whose cause may lie with any speaker."""
 _PROXY_PROTOCOL: Final = re.compile(r"proxy-?protocol", re.IGNORECASE)
 
 
@@ -94,7 +95,7 @@ def _located(probed: Finding, explanation: Explanation, facts: Facts) -> Finding
 def _standing_warnings(explanation: Explanation, facts: Facts) -> Iterator[Step]:
     """Yield the Warnings that still apply, unless the explanation has them.
 
-    An Event outlives its cause, or expires before it, so the Service and its condition decide.
+    An Event may outlive its cause, or expire before it. So they are derived from the Service itself and its condition.
     """
     view = facts.service(explanation.service)
     if view is None:

@@ -98,7 +98,7 @@ def _rejected_write(subject: Subject, facts: Facts) -> Iterator[Cause]:
 
 
 def _unhealthy_nodes(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    """An unhealthy node keeps an IP while no healthier node is eligible."""
+    """Warn about announcing nodes that are unhealthy. Such a node keeps an IP while no healthier one is eligible."""
     nodes = subject.announcers.nodes
     for name, node in node_health.health(facts).items():
         if name not in nodes:
@@ -119,7 +119,7 @@ def _aggregation(subject: Subject, facts: Facts) -> Iterator[Cause]:
 
 
 def _missing_endpoints(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    """A missing port is a warning while another port works."""
+    """Yield the IP families and ports that lack an endpoint. That is only a warning while another port works."""
     if subject.view is not None:
         gaps = endpoints.gaps(subject.view, subject.addresses, subject.announcers.nodes, facts)
         yield from _worst_first(gaps, Label.BROKEN)
@@ -142,7 +142,7 @@ def _worst_first(judged: Iterable[tuple[Finding, bool]], label: Label) -> Iterat
 
 
 def _bound_ips(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    """Such a node forwards like any other, except for a Local Service of which it has no endpoint."""
+    """Yield the nodes that have the IP on an interface. Such a node drops a Local Service's traffic if it has no endpoint."""
     is_local = subject.view is not None and subject.view.spec.external_traffic_policy == "Local"
     for finding in reachability.bound_ips(subject.key, facts):
         drops = (
@@ -171,7 +171,7 @@ def _wrong_subnet(subject: Subject, facts: Facts) -> Iterator[Cause]:
 
 
 def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
-    """These are warnings until a probe confirms them: an eBPF data plane or a routing rule may get around the setting."""
+    """Warn about interface settings that drop packets. Only a probe proves it: eBPF or a routing rule may get around them."""
     for node in subject.announcers.layer2:
         for address in subject.addresses:
             if finding := interfaces.obstacle(node, str(address), facts):

@@ -22,9 +22,9 @@ from metallb_py.kube.objects import Node
 
 @lru_cache(maxsize=2)
 def problems(facts: Facts) -> Mapping[str, Finding]:
-    """Return the problem of each such node.
+    """Return a finding for each node whose address is missing, shared, or of another IP family than most.
 
-    One that is down may be a leftover, and one without addresses has not reported yet.
+    Nodes that are down are skipped, as they may be leftovers. So are those without any address, which have not reported yet.
     """
     reporting = [node for node in facts.nodes or () if node.status.addresses and not node_view(node).unreachable]
     addresses = {}

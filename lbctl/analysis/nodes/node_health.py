@@ -1,4 +1,4 @@
-"""What the speakers report about the health of nodes, for `lbctl members`, `explain`, `status` and `doctor`."""
+"""Evaluates the speakers' reports on the health of nodes, for `lbctl members`, `explain`, `status` and `doctor`."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def forwarding(facts: Facts) -> frozenset[str]:
 
 
 def _guard_problem(name: str, facts: Facts) -> str | None:
-    """Return why a node's guard is not loaded, as far as that is known; None if the node has no traffic steering."""
+    """Return why a node gets no forwarding checks; empty if no reason is known, and None if it has no traffic steering."""
     probes = facts.speaker(name).probes
     return "" if probes is None else probes.guard_problem
 

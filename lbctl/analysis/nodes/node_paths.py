@@ -43,7 +43,7 @@ def to_client(client: IPAddress, address: IPAddress, nodes: Iterable[str], facts
 
 
 def _default_elsewhere(node_routing: Routing, address: IPAddress, facts: Facts) -> Iterator[Finding]:
-    """With layer 2, the speakers report this themselves, as LB130."""
+    """Yield a default route that leads away from the BGP routers. With layer 2, the speakers report that themselves (LB130)."""
     bgp = facts.speaker(node_routing.node).bgp
     if bgp is None or not bgp.peers or interfaces.announcing(node_routing.node, str(address), facts):
         return

@@ -1,4 +1,4 @@
-"""What the speakers report about the way that replies take from a service VLAN. Pure."""
+"""Turns the speakers' reports on the return path, by which replies leave through a service VLAN, into findings. Pure."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from metallb_py.status.host import IpRange
 
 NODES_SHOWN = 5
 _NodesByReport = dict[tuple[str, str, str], set[str]]
+"""The nodes that report each (advertisement, gateway, problem), or each (advertisement, interface in, interface out)."""
 
 
 def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding]:
@@ -45,10 +46,7 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
 
 
 def is_in_effect(node: str, address: str, facts: Facts) -> bool:
-    """Return whether a node has a gateway's rules for an IP, with which rp_filter passes the requests.
-
-    Otherwise LB131 says why.
-    """
+    """Return whether a node routes an IP's replies through a return path's gateway. rp_filter then passes the requests."""
     report = facts.speaker(node).return_paths
     paths = () if report is None else report.paths
     return any(_covers(span, [ip_address(address)]) for path in paths for span in path.ranges)

@@ -69,7 +69,7 @@ def features_of(facts: Facts) -> Features:
 
 
 def _weakness(answer: Availability, feature: Feature) -> Weakness | None:
-    """Return the first reason why a feature does not work."""
+    """Return the first reason why a feature does not work; None if it works."""
     if not answer.turned_on:
         return _NO_PERMISSIONS
     if feature not in answer.turned_on:

@@ -108,7 +108,7 @@ class Row:
         self._add_ties(self.loss)
 
     def consider(self, loss: Loss) -> None:
-        """Keep the worse loss. Of equal ones, keep the first that says most."""
+        """Take in the loss of another node, and keep the worse. Of equally long ones, keep the more informative."""
         if loss.outage > self.loss.outage:
             self.nodes = []
             self.ties = {}
@@ -139,7 +139,7 @@ class Row:
 
     @property
     def because(self) -> str:
-        """The same as text."""
+        """`why`, as text."""
         return str(self.why)
 
 
@@ -212,7 +212,7 @@ class Forecast:
 def forecast(
     facts: Facts, applications: Applications, node: str | None = None, on_node: Callable[[str], None] = lambda _: None
 ) -> Forecast | None:
-    """Return the forecast for a node, or for the worst; None if too little could be read. `on_node` hears of the progress."""
+    """Return the forecast for a node, or for the worst; None if too little could be read. `on_node` gets progress texts."""
     if ElectionSimulator.of(facts) is None or not facts.has_all_config:
         return None
     pods = applications.pods or {}

@@ -157,7 +157,7 @@ def _inline_mobility(volume: Volume) -> Weakness | None:
         if path.startswith(_ON_EVERY_NODE):
             return None
         return _DEVICE if path.startswith("/dev/") else _LOCAL
-    if volume.csi is not None:  # Kubernetes never attaches one that is defined in a Pod.
+    if volume.csi is not None:  # Kubernetes never attaches a CSI volume that is defined inline.
         return None if volume.csi.read_only else _SHARED
     if volume.nfs is not None or volume.cephfs is not None:
         return _SHARED
@@ -167,7 +167,7 @@ def _inline_mobility(volume: Volume) -> Weakness | None:
 
 
 def _persistent_mobility(volume: PersistentVolumeSpec, attaches: Mapping[str, bool]) -> Weakness | None:
-    """The evicted Pod stays Terminating for as long as its node is dead, and so keeps what only one may use."""
+    """Return how a volume restricts its Pod. On a dead node a Pod stays Terminating, and so blocks an exclusive volume."""
     if volume.host_path is not None:
         return _inline_mobility(volume)
     if "ReadWriteOncePod" in volume.access_modes:

@@ -1,4 +1,4 @@
-"""The lengths of outages. A test compares the limits with those in docs/explanation/disruptions.md."""
+"""Defines outages, their causes and their time limits. A test compares the limits with docs/explanation/disruptions.md."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ UNTIL_REPAIR: Final = Outage(Length.UNTIL_REPAIR)
 FAST_DETECTION: Final = up_to(1.5)
 PATIENT_DETECTION: Final = up_to(4)
 OUTBID_PATIENTLY: Final = up_to(4.5)
-"""Route failover waits out a pause before the live nodes outbid a dead one."""
+"""Route failover first waits to see whether a silent node has only paused, as in a VM's live migration."""
 FORWARDED: Final = up_to(3)
-"""Traffic steering waits out a pause before it moves UDP flows and the shares of direct server return."""
+"""Traffic steering waits out such a pause before it moves UDP flows and the shares of direct server return."""
 MARKED: Final = up_to(5)
 """Fast failover sets a Pod to not ready, and that reaches its clients."""
 NODE_NOT_READY: Final = up_to(56)
@@ -88,7 +88,7 @@ class Weakness:
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """One reason for which requests fail. That of the fastest failover has no text."""
+    """One reason for which requests fail, and for how long. `text` is empty if the failover is as fast as it can be."""
 
     outage: Outage
     text: str = ""
@@ -96,7 +96,7 @@ class Cause:
     workload: str = ""
     """The owner of the Pods, as in "Deployment default/wiki", if it has no Pod on another node."""
     of_controller: bool = False
-    """Whether a route has it from its ingress controller."""
+    """Whether it lies with a route's ingress controller, and not with a backend."""
     unchecked: str = ""
     """What the outage depends on, but was not checked. It names no Service, so that it is said once."""
     service: str = ""
@@ -108,5 +108,5 @@ class Cause:
 
     @property
     def rank(self) -> tuple[Outage, bool]:
-        """Of equally long causes, a route's own workload says most, because the controller has a row too."""
+        """A sort key. Of equally long causes, one in a route's own workload ranks higher: the controller has its own row."""
         return self.outage, bool(self.workload) and not self.of_controller

@@ -1,4 +1,4 @@
-"""Predicts how far route failover shortens the time for which a router feeds a dead node."""
+"""Predicts how far route failover shortens the time for which a router sends traffic to a dead node."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ class Outbidding:
         return frozenset(key for key in self._world.services if route_failover.applies_to(key, self._facts))
 
     def shorten(self, withdrawal: Cause, key: ServiceKey, peer_name: str, survivors: NodesByPeer, features: Features) -> Cause:
-        """Return why a router feeds a dead node, given the `withdrawal` that it would make on its own."""
+        """Return for how long and why a router still uses a dead node. `withdrawal` is the answer without route failover."""
         peer = route_failover.peers_by_name(self._facts).get(peer_name)
-        is_metallb = features.detection.outage == limits.NO_OUTAGE  # It leaves all detection to the router.
+        is_metallb = features.detection.outage == limits.NO_OUTAGE  # MetalLB leaves all detection to the router.
         if peer is None or is_metallb or not route_failover.has_rival(key, peer, survivors, self._facts):
             return withdrawal
         outbids_beside_bfd = peer.graceful_restart and features.steers and not self._without_shares
@@ -58,7 +58,7 @@ class Outbidding:
 
     @cached_property
     def _without_shares(self) -> str:
-        """One of the Services with route failover whose connections a rehash would break. It slows down all of them."""
+        """A Service with route failover but no direct server return, or "". A rehash would break it, so all Services wait."""
         reports = self._facts.sections(lambda status: status.direct_server_return).values()
         for key in sorted(self.services):
             service = self._world.services[key]

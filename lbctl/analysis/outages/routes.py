@@ -68,7 +68,7 @@ def _assumptions(followed: FollowedRoute, facts: Facts) -> Iterator[str]:
 
 
 def _failures(followed: FollowedRoute) -> Iterator[Cause]:
-    """Yield why `lbctl explain` fails a route. NodeLoss itself says that a backend leads to no Pod."""
+    """Yield why a route fails already. Backends without a Pod (LB012, LB204) are left out, because NodeLoss reports those."""
     for finding in followed.findings:
         if not finding.advisory and not (finding.code in {"LB012", "LB204"} and followed.route.backends):
             yield Cause(UNKNOWN, f"it fails now: {finding.text}", "Run `lbctl doctor`, which names the remedy.")

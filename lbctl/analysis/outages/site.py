@@ -1,4 +1,4 @@
-"""The cluster before any node is lost, as the speakers see it."""
+"""Models the cluster as the speakers see it before any node is lost. Every forecast of a node's loss starts from it."""
 
 from __future__ import annotations
 

@@ -83,6 +83,7 @@ class Takeovers:
         if not advertisers:
             return False
         service = after.services[key]
+        # `(lost,) in advertisers` means that the lost node was the only one to advertise the Service to some peer.
         return not service.ready or sharing.is_shared(service, after) or (lost,) in advertisers
 
     def _established(self, advertisers: NodesByPeer, without: str = "") -> NodesByPeer:

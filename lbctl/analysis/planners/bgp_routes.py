@@ -63,7 +63,7 @@ class NodeRoutes:
 
 @dataclass(frozen=True, slots=True)
 class Routes:
-    """What all speakers advertise.
+    """What all speakers advertise. `places` has the routes of each node with a running speaker.
 
     `invalid` are objects whose last valid version may still be in effect; `refused` are peers that cannot have a session on a
     node.
@@ -124,7 +124,7 @@ class BgpSimulator:
         world = with_bgp(world, facts)
         keys = world.services if only is None else only
         services = {key: with_shared_endpoints(world.services[key], world) for key in keys}
-        held = frozenset(world.sharers)
+        service_ips = frozenset(world.sharers)
         places: dict[NodeName, NodeRoutes] = {}
         tables: dict[object, RouteTable] = {}
         clusters: list[Cluster] = []
@@ -156,7 +156,7 @@ class BgpSimulator:
             invalid += _reported_fallbacks(node, facts)
             refused += (f"on {node}, {text}" for text in errors(peerings_here.problems))
             refused += (f"on {node}, {problem}" for problem in peerings_here.problems if LAST_VALID_STAYS in problem.message)
-            table_key = id(cluster), _table_key(node, cluster, peerings_here, services.values(), held)
+            table_key = id(cluster), _table_key(node, cluster, peerings_here, services.values(), service_ips)
             if table_key not in tables:
                 table = RouteTable()
                 tables[table_key] = table
@@ -176,11 +176,11 @@ def with_bgp(world: World, facts: Facts) -> World:
 
 
 def _table_key(
-    node: NodeName, cluster: Cluster, peerings_here: PeeringSet, services: Iterable[Service], held: frozenset[IPAddress]
+    node: NodeName, cluster: Cluster, peerings_here: PeeringSet, services: Iterable[Service], service_ips: frozenset[IPAddress]
 ) -> object:
     """Return all properties of a node that affect its routes; most nodes of a large cluster have the same.
 
-    `held` are the IPs of all Services: one may be a node's own.
+    `service_ips` are the IPs of all Services. They matter because one may be a node's own.
     """
     view = cluster.nodes.get(node, Node(node))
     selected_by = tuple(
@@ -202,7 +202,7 @@ def _table_key(
         selected_by,
         sessions,
         local_endpoints,
-        frozenset(view.addresses) & held,
+        frozenset(view.addresses) & service_ips,
         node if has_faults else None,
     )
 

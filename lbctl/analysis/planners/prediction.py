@@ -111,7 +111,7 @@ def show_controller(planner: Planner, facts: Facts, configuration: Compiled) -> 
 
 
 def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
-    """Return the retained, previous and last IPs that the controller reports, if it could be queried. Times count from 0."""
+    """Return the controller's retention table, from its /status. Its times are relative: the planner here takes now to be 0."""
     reported = facts.controller_plan
     if reported is None:
         return {}

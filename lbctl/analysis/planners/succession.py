@@ -1,4 +1,4 @@
-"""Which nodes would take over from the winner of an election. Pure."""
+"""Says which nodes would take over from the winner of an election. Pure."""
 
 from __future__ import annotations
 

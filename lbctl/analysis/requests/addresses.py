@@ -1,4 +1,4 @@
-"""The hops before the controller: what a name resolves to, the published address, and the port of the controller's Service."""
+"""Judges the hops before the ingress controller: what a name resolves to, the published address, and the Service's port."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ def _filters(route: Route, controller: Controller, chain: Chain, survey: Survey)
 
 
 def _verdicts_on_nodes(source_filter: _Filter, facts: Facts) -> set[bool]:
-    """Return whether the filter admits the IPs of the nodes, in the families that it names."""
+    """Return the distinct verdicts (True admits) on the nodes' IPs in the filter's families: {True} if it admits them all."""
     networks = []
     for text in source_filter.ranges:
         with suppress(ValueError):

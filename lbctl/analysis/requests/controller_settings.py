@@ -54,7 +54,7 @@ def _is_known(route: Route, controller: Controller) -> bool:
 
 
 def _proxy_protocol(controller: Controller, survey: Survey) -> Hop:
-    """Only the IP of a URL shows whether another proxy, which may add the header, comes first."""
+    """Judge use-proxy-protocol. It fails only if the URL leads straight to the controller: a proxy could add the header."""
     text = f"ConfigMap {controller.config_map} sets use-proxy-protocol, but metallb-py adds no PROXY header"
     if not survey.resolved:
         return doubtful(PROXY_PROTOCOL, "LB218", text)

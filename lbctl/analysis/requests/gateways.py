@@ -30,7 +30,7 @@ def _rejection(name: str, conditions: Sequence[Condition], types: Collection[str
     unmet = [condition for condition in conditions if condition.type in types and condition.status == "False"]
     if not unmet:
         return None
-    condition = min(unmet, key=lambda candidate: candidate.type == "Programmed")  # That follows from the others.
+    condition = min(unmet, key=lambda candidate: candidate.type == "Programmed")  # Last, as it follows from the others.
     text = f"{condition.type} is False ({condition.reason}): {condition.message}".removesuffix(": ")
     return failed(name, "LB205", text, _ADVICE.get(condition.reason, ""))
 

@@ -37,11 +37,11 @@ def of_route(route: Route, controller: Controller, chain: Chain, survey: Survey,
 
 
 def _backends_at(address: str, controller: Controller, survey: Survey, facts: Facts) -> tuple[Backend, ...]:
-    """An address is a Service's name in the cluster's DNS, or a host of another route."""
+    """Return the backends behind a login URL. Its host is a Service's name in the cluster's DNS, or that of another route."""
     try:
         url = parse_url(address)
     except CommandError:
-        return (Backend("an address that lbctl cannot read", kind=ELSEWHERE),)  # It may have a password.
+        return (Backend("an address that lbctl cannot read", kind=ELSEWHERE),)  # Not quoted: it may have a password.
     name, *domain = url.host.split(".")
     namespaces = domain or [pod.namespace for pod in controller.pods or ()] or [""]
     key = f"{namespaces[0]}/{name}"

@@ -88,7 +88,7 @@ class Chain:
             self._fail(f"Middleware {name} does not exist", "Create it, or correct its name and namespace.")
 
     def _load(self, raw: RawObject, within: tuple[str, ...]) -> None:
-        """`within` are the chains that lead to it."""
+        """Record a Middleware and the members of its chain. `within` are the chains that lead to it, to detect a cycle."""
         if raw.key in within:
             self._fail(f"Middleware {raw.key} is a member of its own chain", "Remove it from there.")
         if raw.key in self.specs:

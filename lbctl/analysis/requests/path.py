@@ -126,7 +126,7 @@ def follow_each(survey: Survey, facts: Facts) -> Iterator[FollowedRoute]:
 
 
 class _Walk:
-    """Builds the sections of one path. `fronts` keeps those of controllers' Services, which are slow to build."""
+    """Builds the sections of one path. `fronts` caches the sections of controllers' Services, which are slow to build."""
 
     def __init__(self, survey: Survey, facts: Facts, probed: Mapping[str, Sequence[Cause]], fronts: dict[str, Section]) -> None:
         self._survey = survey
@@ -254,12 +254,12 @@ class _Walk:
         return FollowedRoute(route, tuple(controllers), sections, tuple(asked), tuple(opaque))
 
     def _has_all_rules(self, route: HTTPRoute) -> bool:
-        """A route's conditions do not say which of its rules they are about."""
+        """Return whether the survey kept all of a route's rules. If not, its conditions may be about one that was left out."""
         originals = [original for original in self._survey.routing.http_routes if original.key == route.key]
         return all(len(original.rules) == len(route.rules) and original.backends == route.backends for original in originals)
 
     def _section(self, subject: Named, hops: Sequence[Hop]) -> Section:
-        """An Event outlives its cause, so a Warning is only quoted."""
+        """Return an object's section. If its last Event is a Warning, that is only a remark: an Event outlives its cause."""
         events = [event for event in self._facts.visible_events if event.object == str(subject)]
         warnings = [event for event in events[-1:] if event.type == "Warning"]
         remarks = tuple(Step("last Event", f"{event.reason} at {event.at}: {event.note}", "Event") for event in warnings)
@@ -267,7 +267,7 @@ class _Walk:
 
 
 def _if_obeyed(hops: Iterable[Hop], controller: Controller) -> Iterator[Hop]:
-    """Yield the hops for a route's annotations. With another controller, those may be left from an earlier one."""
+    """Yield the hops, with findings downgraded to "not tested" if the controller is unknown and may ignore the annotations."""
     for hop in hops:
         if hop.findings and controller.product not in {"traefik", "nginx"}:
             yield Hop(hop.name, State.NOT_TESTED, f"{hop.findings[0].text}, if this controller follows that annotation")

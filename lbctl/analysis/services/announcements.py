@@ -60,7 +60,7 @@ def announcers(key: str, facts: Facts) -> Announcers:
     winners = {report.winner for report in reports.values() if report.winner}
     evidence = _evidence(key, facts)
     if facts.layer2 is not None:
-        unqueried = {claim.node for claim in evidence.confirmed if not claim.peer}
+        unqueried = {claim.node for claim in evidence.confirmed if not claim.peer}  # A claim without a peer is for layer 2.
         source = "ServiceL2Status"
     else:
         unqueried = winners - queried.keys()

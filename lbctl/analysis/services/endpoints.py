@@ -94,7 +94,7 @@ def used_by(node: str, service: Service, version: int, facts: Facts) -> int:
 def unserved_ports(service: Service, version: int | None, node: str | None, facts: Facts) -> list[ServicePort]:
     """Return the ports for which a node (None: every node) has no endpoint of an IP version (None: of any).
 
-    A Service or node without any endpoint has none: the speakers judge that, and may know more, as during a handover.
+    The list is empty if there is no endpoint at all. The speakers judge that case, and may know more, as during a handover.
     """
     if service.spec.external_traffic_policy != "Local":
         node = None  # Every node uses all endpoints.

@@ -102,7 +102,10 @@ def _is_everybody(block: Mapping[str, Any]) -> bool:
 
 
 def _possible_sources(pod_address: str, facts: Facts) -> list[IPAddress]:
-    """A node uses its own IP or, with a tunnel between the nodes, one from the Pod network, for which the Pod's stands."""
+    """Return the source IPs that a Pod may see after kube-proxy has replaced the client's.
+
+    A node uses its own IP or, through a tunnel, one from the Pod network. The Pod's own IP stands in for the latter.
+    """
     with suppress(ValueError):
         pod_ip = ip_address(pod_address)
         return [pod_ip, *(ip for ip in reachability.node_ips(facts) if ip.version == pod_ip.version)]
