@@ -1,7 +1,6 @@
 """Chooses the Pods of a dead node that fast failover may mark not ready, and whose connections may be redirected. Pure.
 
-Readiness belongs to the Pod, so a mark affects every Service that selects it, of any type. Each of them can therefore prevent
-it.
+To *mark* a Pod is to set it not ready. That affects every Service that selects the Pod, of any type, so each can prevent it.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from speaker.decide.world import TrafficPolicy, World
 DNS_PORT: Final = 53
 """The one UDP port whose Pods are marked at once.
 
-Other UDP ports wait for a node that may only be paused, to keep their flows. Any Pod can answer a DNS query, so it does not.
+Pods with other UDP ports are marked later, so that their flows survive a pause of the node. Any Pod can answer a DNS query.
 """
 
 Services = Mapping[ObjectKey, Service]
@@ -52,7 +51,7 @@ class Candidate(msgspec.Struct, frozen=True):
     local: bool = False
     """Whether it is behind a Local Service. A mark would take that Service from its node for longer than a pause lasts."""
     last_of_workload: bool = False
-    """Whether no live node has a ready Pod of its workload. A mark would leave a route to only that version without a Pod."""
+    """Whether no live node has a ready Pod of its workload. After a mark, traffic routed to just that version has no Pod."""
 
 
 class _Judgement(NamedTuple):
@@ -200,7 +199,7 @@ class PodSelection:
             has_all_pods = served is None or node in served.also_on
             return has_all_pods and can_serve(via, node)
 
-        # replacements() checks the session with each router itself. A replacement needs none that this node lacked too.
+        # replacements() checks the BGP sessions. A replacement need not have those that the dead node lacked too.
         down = lacked_sessions(self._node, cluster)
         replacement_by_peer = replacements(service, cluster, self._node, partial(takes_over, Via.ANY), down=down)
         for peer, replacement in replacement_by_peer.items():
@@ -212,7 +211,7 @@ class PodSelection:
         names = [advertisement.name for advertisement in election.selecting_node(match.advertisements, self._node, cluster)]
         if not names:
             return ""
-        # A node without an interface has left the IP to another already, even if that one lacks Pods of its other Services.
+        # If the dead node had no interface, another announces the IP already. That one need not serve all Services on the IP.
         health = cluster.last_health(self._node)
         lacked_interface = health is not None and health.lacks_interface(service.addresses, names)
         is_successor = can_serve if lacked_interface else takes_over

@@ -75,8 +75,8 @@ class LocalChecks:
     def failing(self, world: World, *, ready: bool = True) -> frozenset[Fault]:
         """Return the checks that fail now.
 
-        A Node that is not `ready` may still lack its CNI. Once it has been, NotReady says little: it forwards without a
-        kubelet.
+        A Node that is not `ready` fails only until this speaker has first seen it Ready, because it may still lack its CNI.
+        A later NotReady is no fault, since a node forwards without its kubelet.
         """
         subnets = {}
         live_subnets: set[Network] = set()
@@ -104,6 +104,7 @@ class LocalChecks:
 
 
 def _unusable_advertisements(world: World) -> Iterator[Fault]:
+    """Yield a fault for each L2Advertisement and IP family for which this node has no working interface."""
     config = world.cluster.config
     for advertisement in own_advertisements(world):
         names = advertisement.interfaces or None

@@ -46,7 +46,7 @@ class PodPingSocket:
         self._address = address
         version = address.version
         self._socket = socket.socket(_FAMILY[version], socket.SOCK_RAW | socket.SOCK_NONBLOCK, _ICMP[version])
-        # With a fixed identifier, conntrack would let the pings of some nodes through a policy that came later.
+        # Pings with a fixed identifier would share one conntrack entry, and so pass a NetworkPolicy that was added later.
         identifier = 1 + secrets.randbelow(_IDENTIFIERS)
         with suppress(OSError):
             self._socket.connect((str(address), 0))

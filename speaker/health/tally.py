@@ -36,7 +36,10 @@ class Tally(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """This node's packet loss, and the other nodes on either side of the bad link. Only a minority gives up its IPs."""
+    """This node's `share` of lost requests, the other nodes that are `lossy` like it, and those that are clearly `well`.
+
+    `is_minority` says that most nodes are well. Only then does this node give up its IPs.
+    """
 
     share: float
     lossy: list[NodeName]

@@ -48,7 +48,7 @@ class ArpBudget:
             self._ips.discard(address)
 
     def take_announcement(self, interface: InterfaceName, address: IPAddress, now: float) -> bool:
-        """Take an IP's own frame, or else a shared one; return whether there was one."""
+        """Return whether an IP may be announced now, and count the frame. A second one within a second needs a shared frame."""
         while self._announced_at and next(iter(self._announced_at.values())) <= now - WINDOW_S:
             self._announced_at.popitem(last=False)
         if (interface, address) in self._announced_at:
@@ -57,7 +57,7 @@ class ArpBudget:
         return True
 
     def take_now(self, interface: InterfaceName, now: float, *, leave_half: bool = False) -> bool:
-        """Take a shared frame that nobody waits for; return whether there was one."""
+        """Take a shared frame if one is left after those that wait, and say so. With `leave_half`, half must stay unused."""
         self._expire(now)
         left_to_others = self._shared // 2 if leave_half else 0
         if self._room(interface, sender=None) <= left_to_others:

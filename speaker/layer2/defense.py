@@ -1,7 +1,7 @@
 """Defends owned IPs against claims by other hosts (RFC 5227 section 2.4). No I/O; ownership.py drives it.
 
 Usually the claimant is the new owner in a handover that this node has not learned of yet. So a claim first waits for SETTLE_S.
-If this node then still owns the IP, two independent things follow, each by who the claimant is:
+If this node then still owns the IP, two independent things follow. Both depend on who the claimant is:
 
     claimant                     1. the IP is announced again    2. the conflict is reported
     a speaker that is a member   at most once a second           once it has kept claiming for 5 s
@@ -109,7 +109,7 @@ class _DefendedAddress(msgspec.Struct):
     """When each claimant was last reported, and with which count."""
     defended_at: float = float("-inf")
     defended_late: bool = False
-    """Whether no claim was fresh any more at the last defense."""
+    """Whether the last defense was late: all the claims that it answered were no longer Conflict.is_fresh()."""
 
     def recent(self, now: float) -> list[bytes]:
         """Return the MAC addresses of the hosts that have claimed the IP within the last _RECENT_S."""
@@ -206,10 +206,7 @@ class Defense:
         return []
 
     def _defend_interval_s(self, known: _DefendedAddress, now: float) -> float:
-        """Return the minimum time between reannouncements of a disputed IP.
-
-        It is shorter if only memberlist members claim it.
-        """
+        """Return the minimum time between reannouncements of a disputed IP, which is shorter if only members claim it."""
         opponents = known.recent(now)
         if not opponents:  # The defense was postponed, and is against those that still wait for it.
             opponents = known.unanswered()
@@ -256,10 +253,7 @@ class Defense:
         self._anonymous = members.difference(speakers.macs, (self._me,))
 
     def _may_be_metallb(self, now: float) -> bool:
-        """Return whether an unknown host may be a MetalLB speaker.
-
-        One that stops still announces after it has left memberlist.
-        """
+        """Return whether an unknown host may be a MetalLB speaker. Those still announce after they have left memberlist."""
         return bool(self._anonymous) or now < self._anonymous_left_at + BESIDE_METALLB_AFTER_S
 
     def _report(self, address: IPAddress, mac: bytes, now: float) -> list[Effect]:

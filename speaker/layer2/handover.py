@@ -54,8 +54,8 @@ class Handover:
 
     def __init__(self) -> None:
         self._pending: dict[IPAddress, _PendingHandover] = {}
-        self._progress: dict[NodeName, float] = {}
-        self._announcements: dict[IPAddress, tuple[float, NodeName | None]] = {}
+        self._progress: dict[NodeName, float] = {}  # When each successor last announced an IP that it takes over.
+        self._announcements: dict[IPAddress, tuple[float, NodeName | None]] = {}  # Heard before a handover: when, and by whom.
 
     def __contains__(self, address: object) -> bool:
         return address in self._pending

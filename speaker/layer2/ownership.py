@@ -28,7 +28,7 @@ from speaker.layer2.responder.engine import ResponderEngine
 from speaker.layer2.responder.state_machine import Claimed
 
 REANNOUNCE_AFTER_S = 0.05
-"""What a node learns as a partition heals, such as that its link is flapping, may cost it its IPs. That must come first."""
+"""The wait before IPs are announced again after a partition. News that comes with its end may first move them elsewhere."""
 
 
 class SpeakerSource(Protocol):
@@ -70,9 +70,8 @@ class MoveListener(Protocol):
 class Ownership:
     """Announces this node's layer 2 IPs, hands them over to other nodes, and defends them against conflicts.
 
-    `plan` gives the interfaces of each; `dirty` is set to wake the reconcile loop.
-
-    `repeat_s` is the interval of periodic announcements; 0 disables them. `memberlist` is None if it is disabled.
+    `plan` gives the interfaces of each IP; `dirty` is set to wake the reconcile loop. `memberlist` is None if it is disabled.
+    `repeat_s` is the interval of periodic announcements; 0 disables them. `is_delayed` says if an IP awaits forwarding rules.
     """
 
     def __init__(
@@ -160,11 +159,10 @@ class Ownership:
         sticky: Sequence[Decision],
         patient: AbstractSet[IPAddress] = frozenset(),
     ) -> None:
-        """Start or stop announcing these IPs, as their elections demand.
+        """Start or stop announcing the `touched` IPs, as their elections demand.
 
-        `successors` names the new owners of those that move to other nodes.
-
-        `sticky` are the decisions with a sticky election, changed or not. For `patient`, see handover.py.
+        `successors` names the new owners of those that move. The `patient` IPs still work here, so their handover may be slow.
+        `sticky` are the decisions, changed or not, of sticky elections, in which an IP stays on its current node.
         """
         owned = self._engine.owned()
         changes: dict[IPAddress, frozenset[InterfaceName]] = {}
@@ -225,12 +223,12 @@ class Ownership:
     async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Wait until other nodes have announced these IPs. The caller limits the time.
 
-        Replies for all that nobody has announced continue until close().
+        This node goes on replying for its other IPs until close().
         """
         self._handed_over.clear()
         owned = self._engine.owned()
-        to = {address: successor for address, successor in successors.items() if address in owned}
-        self._start_handover({**to, **self.handover.successors}, patient=to.keys())
+        leaving = {address: successor for address, successor in successors.items() if address in owned}
+        self._start_handover({**leaving, **self.handover.successors}, patient=leaving.keys())
         if self.handover:
             await self._handed_over.wait()
 
@@ -278,29 +276,29 @@ class Ownership:
     def _defend(self, now: float) -> None:
         """Reannounce the IPs that other hosts have claimed, and queue the conflict reports, as far as that is due."""
         effects = self.defense.tick(now)
-        defended = [one.address for one in effects if isinstance(one, Defend)]
+        defended = [effect.address for effect in effects if isinstance(effect, Defend)]
         if defended:
             self._engine.announce(defended, once=True)
-        if reports := [one for one in effects if isinstance(one, ConflictReport)]:
-            for one in reports:
-                if one.speaker is None:
-                    self._counters.foreign_claims(one.address, one.new)
+        if reports := [effect for effect in effects if isinstance(effect, ConflictReport)]:
+            for effect in reports:
+                if effect.speaker is None:
+                    self._counters.foreign_claims(effect.address, effect.new)
             self._conflict_reports += reports
             self._dirty.set()
         self._timer.no_later_than(self.defense.wake_at())
 
     def _release(self, released: Sequence[Release]) -> None:
         if released:
-            self._engine.own({one.address: frozenset() for one in released})
-        for one in released:
-            if one.cause is Cause.SUCCESSOR_HEARD:
-                self._counters.handed_over(one.address)
+            self._engine.own({release.address: frozenset() for release in released})
+        for release in released:
+            if release.cause is Cause.SUCCESSOR_HEARD:
+                self._counters.handed_over(release.address)
             self._log.info(
                 "address_handed_over",
-                address=str(one.address),
-                to=one.to,
-                cause=one.cause.value,
-                waited_s=round(one.waited_s, 4),
+                address=str(release.address),
+                to=release.to,
+                cause=release.cause.value,
+                waited_s=round(release.waited_s, 4),
             )
         if not self.handover:
             self._handed_over.set()
@@ -326,8 +324,13 @@ class Ownership:
         self._remind_successors()
         self._release(self.handover.tick(now))
         self.observe_speakers(self._gossip.speakers)
-        if settled := self.sticky_table.settled(now):  # Claim only those for which this node is still preferred.
-            preferred = {one.sticky_ips[0] for one in self._plan.decisions.values() if one.preferred == self.sticky_table.me}
+        # These sticky IPs have preferred this node for long enough. Claim those that still do.
+        if settled := self.sticky_table.settled(now):
+            preferred = {
+                decision.sticky_ips[0]
+                for decision in self._plan.decisions.values()
+                if decision.preferred == self.sticky_table.me
+            }
             self._claim_sticky([address for address in settled if address in preferred])
         self._wake_for_handovers()
         self._timer.no_later_than(self.sticky_table.wake_at())

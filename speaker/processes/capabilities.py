@@ -10,7 +10,7 @@ from functools import cache
 from typing import Final
 
 _HEADER: Final = (ctypes.c_uint32 * 2)(0x20080522, 0)
-"""The capget(2) header: _LINUX_CAPABILITY_VERSION_3, this thread. The data is two words of three sets, effective first."""
+"""The capget(2) header: _LINUX_CAPABILITY_VERSION_3, and 0 for this thread."""
 _TO_CHANGE_USERS: Final = 1 << 0 | 1 << 6 | 1 << 7 | 1 << 8
 """CHOWN, SETGID, SETUID and SETPCAP."""
 
@@ -38,8 +38,8 @@ def unprivileged_bind_to_device() -> bool:
 def without_capabilities() -> Iterator[None]:
     """Drop all effective capabilities while the body runs; it must not await. Only this thread is affected (capset(2))."""
     saved = _capabilities()
-    none = (ctypes.c_uint32 * 6)(0, *saved[1:3], 0, *saved[4:])
-    _libc().capset(_HEADER, none)
+    none_effective = (ctypes.c_uint32 * 6)(0, *saved[1:3], 0, *saved[4:])
+    _libc().capset(_HEADER, none_effective)
     try:
         yield
     finally:
@@ -47,6 +47,7 @@ def without_capabilities() -> Iterator[None]:
 
 
 def _capabilities() -> ctypes.Array[ctypes.c_uint32]:
+    """Return six words: the effective, permitted and inheritable sets of capabilities 0 to 31, and then of 32 to 63."""
     saved = (ctypes.c_uint32 * 6)()
     _libc().capget(_HEADER, saved)
     return saved

@@ -203,8 +203,8 @@ class Child:
                     while await self._status() is not None:
                         pass
         finally:
-            for one in self._fds:
-                os.close(one)
+            for fd in self._fds:
+                os.close(fd)
 
     async def _status(self) -> int | None:
         """Return the child's exit status, once; None when the spawner has ended."""
@@ -268,13 +268,13 @@ class Spawner(msgspec.Struct, frozen=True):
 
     def _prepare(self) -> None:
         """Create the folder, in which only the child's user can read and write."""
-        changes = os.geteuid() == 0 and self.user is not None
-        if changes and not may_change_users():
+        changes_user = os.geteuid() == 0 and self.user is not None
+        if changes_user and not may_change_users():
             raise LostError(CANNOT_CHANGE_USER)
         mask = os.umask(0o022)  # Parent directories must be traversable.
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            if changes and self.user is not None:
+            if changes_user and self.user is not None:
                 os.chown(self.folder, self.user, self.user, follow_symlinks=False)
         except OSError as error:
             remedy = "set METALLB_BGP_FOLDER to a directory on a tmpfs that the speaker can create"
@@ -318,7 +318,7 @@ async def _reap(process: asyncio.subprocess.Process) -> None:
 async def streams(reads: int, writes: int, limit: int, opened: contextlib.ExitStack) -> Pipes:
     """Return our ends of two pipes as streams; lines have at most `limit` bytes. `opened` closes everything in any case."""
     loop = asyncio.get_running_loop()
-    ours_in, ours_out = (os.fdopen(one, mode, buffering=0) for one, mode in ((reads, "rb"), (writes, "wb")))
+    ours_in, ours_out = (os.fdopen(fd, mode, buffering=0) for fd, mode in ((reads, "rb"), (writes, "wb")))
     reader = asyncio.StreamReader(limit=limit)
     read_transport, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), ours_in)
     opened.callback(read_transport.close)
@@ -361,7 +361,7 @@ async def until_lost() -> AsyncIterator[asyncio.TaskGroup]:
     try:
         async with asyncio.TaskGroup() as group:
             yield group
-            await asyncio.Event().wait()  # A group that fails after its body leaves a mark: see in_own_task().
+            await asyncio.Event().wait()  # The body must still run when a task fails; in_own_task() says why.
     except ExceptionGroup as raised:
         lost, others = raised.split(LostError)
         if lost is None or others is not None:
@@ -376,7 +376,7 @@ async def restart_with_backoff(run_once: Callable[[], Awaitable[None]], lost: Ca
     failure is logged only once.
     """
     loop = asyncio.get_running_loop()
-    attempt, before = 0, ""
+    attempt, last_reason = 0, ""
     while True:
         started = loop.time()
         try:
@@ -387,6 +387,6 @@ async def restart_with_backoff(run_once: Callable[[], Awaitable[None]], lost: Ca
             return
         attempt = 0 if loop.time() - started > STABLE_S else attempt + 1
         delay_s = BACKOFF_S[min(attempt, len(BACKOFF_S) - 1)]
-        lost(reason, delay_s, attempt == 0 or reason != before)
-        before = reason
+        lost(reason, delay_s, attempt == 0 or reason != last_reason)
+        last_reason = reason
         await asyncio.sleep(delay_s)

@@ -2,7 +2,7 @@
 
 `python -m speaker.spawner FOLDER SOCKET` runs as a sidecar container. Without a sidecar, the speaker starts it without SOCKET,
 and it serves the connection on its stdin. The client is speaker/processes/child.py. Only a few standard library modules are
-imported, so that it stays small and starts quickly. To users it is the starter: `--bgp-starter`.
+imported, so that it stays small and starts quickly. Messages and flags call it the *starter*.
 
 Each connection (SOCK_SEQPACKET) belongs to one child. A request is a word with file descriptors (SCM_RIGHTS); see REQUESTS. The
 only response is the child's exit status. The child is killed when the connection is shut down or lost, and by the kernel when
@@ -223,7 +223,7 @@ class _ExaBgp:
         """Spawn an ExaBGP process that does its imports and then waits for start(), unless one is waiting already."""
         if self._waiting is None:
             with contextlib.suppress(_ConnectionClosedError):
-                self._waiting = self._spawn_waiting(2)
+                self._waiting = self._spawn_waiting(2)  # Until GO, it writes to our own stderr.
 
     def _spawn_waiting(self, stderr: int) -> tuple[int, socket.socket]:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -266,10 +266,7 @@ def _spawn(argv: Sequence[str], stdio_fds: Sequence[int]) -> int:
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment of a child.
-
-    It ignores the current directory, so it is told of a checkout that may not be installed.
-    """
+    """Return a child's environment. With `-P`, Python ignores the current directory, so a checkout goes into PYTHONPATH."""
     environment = ENVIRONMENT | os.environ
     if os.access(f"{ROOT}/pyproject.toml", os.R_OK):
         inherited = environment.get("PYTHONPATH")

@@ -38,7 +38,7 @@ class Outages:
     def decided(self, addresses: Iterable[IPAddress], died_at: float) -> None:
         """Record that this node takes over IPs of the node that was declared dead at `died_at`."""
         place = bisect(self._deaths, (died_at,))  # A linear search for each Service would delay the takeover.
-        nearest = self._deaths[max(0, place - 1) : place + 1]
+        nearest = self._deaths[max(0, place - 1) : place + 1]  # `died_at` is only close to the recorded time of the death.
 
         def distance_s(death: tuple[float, float]) -> float:
             declared_at, _ = death

@@ -132,7 +132,7 @@ class StatusReporter:
             failed=self._count_failure,
         )
         self._desired: dict[ServiceKey, Mapping[str, Any]] = {}
-        self._kept: set[ServiceKey] = set()
+        self._kept: set[ServiceKey] = set()  # The Services that this node announces in spite of maintenance.
         self._taken_over: set[ServiceKey] = set()
         self._pending: set[ServiceKey] = set()
         self._present: defaultdict[ServiceKey, dict[ObjectKey, RawObject]] = defaultdict(dict)
@@ -316,7 +316,7 @@ class StatusReporter:
 
     async def _update(self, view: RawObject, desired: Mapping[str, Any]) -> None:
         status = view.document.get("status") or {}
-        written = {self.kind.list_field: [], **status}
+        written = {self.kind.list_field: [], **status}  # The API server omits an empty list.
         if written != desired:
             await self._write_status(view.metadata.name, desired)
 

@@ -84,7 +84,7 @@ def _send_back(link: Link) -> str:
 def _arp_replies(link: Link, addresses: Collection[IPAddress]) -> list[str]:
     if not addresses:
         return []
-    # The field of the target's MAC address serves to swap the two IPs.
+    # Swap the sender's IP (at bit 112) and the target's (192), with the target's MAC address (144) as scratch space.
     swap_ips = "@nh,144,32 set @nh,192,32 @nh,192,32 set @nh,112,32 @nh,112,32 set @nh,144,32"
     set_macs = f"arp daddr ether set arp saddr ether arp saddr ether set {link.mac.hex(':')}"
     is_request = f"arp operation request {_is_answered(_ARP_TARGET, addresses)}"

@@ -20,7 +20,7 @@ POLL_S: Final = 0.2
 class KernelAnswers:
     """Owns the table of answer_rules.py. It needs NET_ADMIN.
 
-    `publish` tells the other speakers whether to leave such IPs on this node (decide/postponement.py).
+    `publish` tells the other speakers whether this works, so that IPs may stay here in a restart (decide/postponement.py).
     """
 
     def __init__(self, kernel: HostKernel, publish: Callable[[bool], None]) -> None:

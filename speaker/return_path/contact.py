@@ -1,6 +1,4 @@
-"""Tracks whether a gateway answers ARP or NDP, and when to send the next request.
-
-A pure state machine that counts in rounds.
+"""Tracks whether a gateway answers ARP or NDP, and when to ask next. A pure state machine, with rounds of about a second.
 
 An ARP request needs a sender IP: without one it is an ARP Probe, and a gateway that is starting would give up its address. A
 node without an address in the VLAN therefore asks from an IP that it announces. If it has none, it relies on the requests of
@@ -18,11 +16,11 @@ from speaker.decide.health import GatewayState
 DOUBTFUL_MISSES: Final = 2
 SILENT_MISSES: Final = 4
 UNKNOWN_ROUNDS: Final = 4
-"""For how many rounds an answer, or a miss, says something about the gateway."""
+"""After this many rounds, an answer or a miss is too old to show the gateway's state."""
 LOST_ROUNDS: Final = 20
 """The rounds without a reply after which a gateway counts as LOST.
 
-Longer than the others wait for a killed speaker, which may have been the only one to ask.
+The only speaker that could ask may have been killed, so this is longer than the others wait before they take its IPs.
 """
 CONFIRMED_PERIOD: Final = 10
 """The rounds between two requests while other speakers confirm the gateway."""

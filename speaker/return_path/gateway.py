@@ -75,7 +75,7 @@ class Gateway:
             signs.add(Sign.CONFIRMED)
         if len(answered_macs) < len(reported_macs):
             signs.add(Sign.UNCONFIRMED)
-        # The round waits for a frame before it counts a request. Otherwise one that was held back would be a miss.
+        # Wait for the ARP budget before round() counts a request. Otherwise a request that is held back would count as a miss.
         now = asyncio.get_running_loop().time
         while path.gateway.version == 4 and not self._budget.take_in_turn(self, [path.link.name], now()):  # noqa: ASYNC110
             await asyncio.sleep(RETRY_S)
@@ -98,7 +98,7 @@ class Gateway:
 
 
 def _filters(gateway: IPAddress) -> dict[Sign, list[tuple[int, int, int]]]:
-    """Return the BPF conditions for each kind of frame that shows a gateway's state.
+    """Return the BPF conditions, each as (load instruction, offset, value), for each kind of frame that is a Sign.
 
     Each kind of frame has a socket of its own, so that a flood of broadcasts cannot crowd out a reply.
     """

@@ -21,10 +21,7 @@ _LOCAL_ROUTE = 1, None
 
 
 class ReturnPathKernel:
-    """Manages the routing rules, routes and nftables table of the return paths.
-
-    Methods raise OSError, and can then be repeated.
-    """
+    """Manages the return paths' routing rules, routes and nftables table. A method that raises OSError can be repeated."""
 
     def __init__(self, numbers: ReturnPathNumbers, host: HostKernel) -> None:
         self.table = host.open_table(rules.KIND)
@@ -36,9 +33,9 @@ class ReturnPathKernel:
         self._foreign: list[Rule] = []
         self._host = rules.HostSetup(numbers, marks.for_connections(numbers))
         self._paths: set[ReturnPath] = set()
-        """Those that may be in the kernel, if only in part."""
+        """The paths that this speaker may have put into the kernel, if only in part."""
         self._inheriting = True
-        """Whether an earlier speaker may have left others."""
+        """Whether an earlier speaker may have left further paths there."""
 
     async def read_rules(self, paths: Sequence[ReturnPath]) -> bool:
         """Read the kernel's routing rules; return whether there is anything to add, keep or remove for these paths."""
@@ -145,7 +142,7 @@ class ReturnPathKernel:
     async def _remove_other_rules(self, paths: Sequence[ReturnPath]) -> None:
         wanted = {rule for path in paths for rule in rules.routing(path, self._host)}
         wanted |= {self._reminder(path.link.name) for path in self._host.filtered.intersection(paths)}
-        # A lookup goes before the jump over it, or it would take requests for a moment.
+        # The order of the actions deletes a lookup before the jump over it. Otherwise requests would briefly use its table.
         for rule in sorted(self._present - wanted, key=lambda rule: rule.action):
             if rule == self._reminder(rule.incoming):
                 with suppress(OSError):  # The interface is gone.

@@ -15,7 +15,7 @@ from speaker.decide.world import Link, World
 from speaker.layer2.vlans import expected_links, own_advertisements, ranges_of
 
 PATHS_MAX: Final = 16
-"""For each IP family."""
+"""The most return paths of each IP family."""
 
 
 class ReturnPath(msgspec.Struct, frozen=True):

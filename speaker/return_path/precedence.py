@@ -33,7 +33,7 @@ def repeated(all_rules: Collection[Rule], numbers: ReturnPathNumbers) -> set[Rul
     """Return the copies of our routing rules that a speaker has placed ahead of other programs' rules."""
     labels = {rule for rule in all_rules if rule.action == Action.NOP and rule.incoming == LABEL}
     tables = range(numbers.table, numbers.table + PATHS_MAX)
-    # Ahead of each label are a jump to it, and the lookups that this skips.
+    # A label is the no-op rule that ends a copy. Two priorities ahead of it are the jumps to it, and one ahead the lookups.
     jumps = {(label.priority - 2, Action.GOTO, label.priority) for label in labels}
     lookups = {(label.priority - 1, Action.LOOKUP, table) for label in labels for table in tables}
     expected = jumps | lookups

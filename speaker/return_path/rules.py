@@ -1,8 +1,8 @@
 """Renders the nftables rules, routing rules and routes of return paths. Pure.
 
-A connection's mark names its path, and its packets have a mark only until they are routed. Reverse path filters decide when
-they get it: a request before any filter, which then finds the route back, and a reply after all of them, because the path's
-table has no route to its Pod. See docs/development/decisions/0019-return-path.md.
+A connection's mark names its path, and its packets have a mark only until they are routed (marks.py). A request is marked
+before any reverse path filter, so that the filter finds the route back. A reply is marked after all such filters, because the
+path's table has no route back to the Pod that sent it. See docs/development/decisions/0019-return-path.md.
 """
 
 from __future__ import annotations
@@ -21,10 +21,7 @@ from speaker.return_path.marks import Marks, for_connections
 from speaker.return_path.paths import ReturnPath
 
 KIND: Final = Kind("inet", port=17476, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
-"""The nftables table of the return paths.
-
-The lease only reveals that the table was deleted. The rules stay valid without a speaker.
-"""
+"""The table of the return paths. Its rules outlast the speaker: the lease is renewed only to notice a deleted table."""
 
 _ICMP: Final = {4: 1, 6: 58}
 _HOOKS: Final = {  # A chain that gets another priority needs another name.
@@ -49,7 +46,7 @@ class HostSetup(msgspec.Struct, frozen=True):
     unrouted: frozenset[int] = frozenset()
     """The IP versions without a default route."""
     repeat_at: Mapping[int, int | None] = {}
-    """For each IP version, the priority that precedence.py has chosen."""
+    """For each IP version, the priority at which the routing rules are repeated ahead of others', if any (precedence.py)."""
 
 
 def marking(paths: Collection[ReturnPath], host: HostSetup) -> Ruleset:
@@ -83,7 +80,7 @@ def _marking(path: ReturnPath, host: HostSetup) -> Iterator[tuple[str, str]]:
     mark_hairpin = _set("meta", mask, mark | host.marks.hairpin)
     unmark = _set("meta", mask, 0)
 
-    # A packet that has a mark this early may be matched by all 32 bits, as on its way to Cilium's proxy.
+    # Leave a packet alone that has a mark already. Its owner may compare all 32 bits, as Cilium does for its proxy.
     yield "before-filters", f"{came_in} {to_pool} meta mark 0 {mark_packet}"
     if path.gateway.version == 6:
         yield "before-filters", f"{came_in} icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} meta mark 0 {mark_packet}"
@@ -134,7 +131,7 @@ def _aliases(path: ReturnPath, host: HostSetup) -> list[tuple[Rule, int]]:
     def is_free(mark: int) -> bool:
         return not any(proxy.matches(mark) for proxy in host.proxies)
 
-    # The marks without the flag bit belong to no path.
+    # Values in our five lowest bits lack the flag bit, so they belong to no path.
     spare_marks = (number * host.marks.hairpin for number in range(31, 0, -1))
     free_marks = filter(is_free, spare_marks)
     return list(zip(host.proxies, free_marks, strict=False))

@@ -11,9 +11,9 @@ from speaker.return_path.paths import ReturnPath
 
 
 async def drops_requests_for_other_nodes(path: ReturnPath, world: World, host: HostKernel) -> bool:
-    """Return whether strict rp_filter drops requests that leave by the path's own interface.
+    """Return whether strict rp_filter drops requests for other nodes' Pods, which leave again by the path's own interface.
 
-    The kernel's lookup of such a client resembles that of the Pod, so it jumps over the path's table too.
+    The filter's lookup of the way back then matches the routing rule for requests, so it skips the path's table too.
     """
     is_strict = path.gateway.version == 4 and rp_filter(path.link.name, host.read_sysctl) == 1
     if not is_strict:

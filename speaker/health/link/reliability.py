@@ -57,7 +57,7 @@ class Reliability:
         self.requests = RouterRequests(self._own_link, self._membership.peers, open_sockets, budget, self._update)
         self._memberlist_link: InterfaceName | None = None
 
-        # What memberlist shows is only reported.
+        # Lost pings and contacts in memberlist do not show whose link is bad. So they are reported, but move no IP.
         self._ping_loss = PingLoss()
         self._lost_contacts = Flaps(self._loop.time())
         self._alone_since: float | None = None
@@ -86,7 +86,7 @@ class Reliability:
             address = self._membership.address
             with_address = (link.name for own_address, link in own.items() if address in own_address.network)
             self._memberlist_link = next(with_address, None)
-        # Another interface's carrier has a check of its own, for just its IPs.
+        # Only memberlist's interface counts here, and not while all the clients' interfaces work. local.py checks those.
         client_links = {network.link.name for network in networks}
         clients_are_spared = bool(client_links) and client_links.isdisjoint(dead_links)
         self.memberlist_has_carrier = self._memberlist_link not in dead_links
@@ -94,7 +94,7 @@ class Reliability:
         self._own_link.set_carrier(self._loop.time(), has_carrier=has_carrier, patience_s=self._membership.patience_s)
         self._update()
 
-    # memberlist's events. Each leaves _update() to the timer, since an exception would stop memberlist.
+    # memberlist's events. Each has the timer call _update(), because an exception in a direct call would stop memberlist.
 
     def member_missed(self) -> None:
         """Start watching this node's link, because a member is suspected or dead."""

@@ -26,6 +26,7 @@ class _Result:
     router: IPAddress
     tally: Tally
     busy: bool
+    """Whether the link was busy when the request was sent."""
 
 
 class RouterLog:
@@ -44,7 +45,7 @@ class RouterLog:
         self._last_loss_at = -math.inf
 
     def record(self, router: IPAddress, at: float, *, answered: bool, counts_loss: bool, busy: bool) -> None:
-        """Record whether a router has answered a request, and update the loss and outage counts."""
+        """Record whether a router has answered a request. It may affect `is_silent`, and with `counts_loss` the tallies."""
         if counts_loss and router in self._answering:
             self._count(router, at, answered=answered, busy=busy)
         if answered:

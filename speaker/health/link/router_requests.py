@@ -106,9 +106,9 @@ class RouterRequests:
             self._on_round()
 
     def _interval_s(self, pace: RouterPace) -> float:
-        """Return the time until the next round, with jitter, and longer in a large cluster.
+        """Return the time until the next round, which is longer in a large cluster.
 
-        It varies, or one node could lose every race for a router's rate limit.
+        It has jitter, because otherwise a router's rate limit could drop the same node's request in every round.
         """
         nodes = 1 + len(self._peers.members)
         slowdown = max(1.0, nodes / FULL_PACE_NODES)

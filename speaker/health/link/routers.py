@@ -32,7 +32,7 @@ class ClientNetwork(NamedTuple):
 
 
 def client_networks(world: World, own: Mapping[InterfaceAddress, Link]) -> list[ClientNetwork]:
-    """Return the subnets that have a pool or a BGP router.
+    """Return the subnets that have a pool or a BGP router. `own` has this node's address in each subnet, with its interface.
 
     Without a directly connected BGP router, the IPs of other pools are presumed to arrive through the Node's subnet.
     """

@@ -1,4 +1,4 @@
-"""A file that tells a speaker's first start after a boot from a restart of its container."""
+"""Uses a marker file to distinguish a speaker's first start after a boot from a restart of its container."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ MARKER: Final = Path("/dev/shm/metallb-py-speaker-started")  # noqa: S108 - Only
 
 
 def claim_first_start(marker: Path = MARKER) -> bool:
-    """Return whether no speaker has called this in the same Pod since the boot. Without a usable file, none has."""
+    """Create the marker; return whether this is the Pod's first start since the boot. True if it cannot be created."""
     try:
         marker.touch(exist_ok=False)
     except OSError as error:

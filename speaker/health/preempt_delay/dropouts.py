@@ -1,8 +1,8 @@
 """Tells whether a loss of contact with other speakers was this node's own outage, a "dropout", or theirs. Pure.
 
-In a partition, each side declares the other dead. So that alone is a dropout only for a node that has missed nobody, because it
-was frozen. Any other node also needs evidence against its own link: lost carrier, or a silent router while it is in the
-minority.
+In a partition, each side declares the other dead, so being declared dead is no proof. It counts as a dropout in two cases:
+this node has missed no member itself, which means that it was frozen; or its own link has failed. The evidence for that is
+lost carrier, or a silent router while this node reaches only a minority of the members.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from speaker.decide.time_limits import ANSWER_S
 MISSED_S: Final = 30.0
 """For this long, a missed member, router or session belongs to the present outage."""
 _REFUTED_WITHIN_S: Final = 0.5
-"""A shorter suspicion may come from a slow link."""
+"""A member counts as unreached once it has been suspected for this long. A shorter suspicion may come from a slow link."""
 
 
 class Dropouts:
@@ -60,7 +60,8 @@ class Dropouts:
             self._link_recovered_at = now
         self._link_fails = link_fails
 
-        # A deaf node must not yield its IPs to members that it is about to lose. It would announce them again afterwards.
+        # A node that hears nobody will soon declare its remaining members dead, and would then take back any IPs that it
+        # has yielded to them. So it does not count as away yet.
         may_be_deaf = has_carrier and hears_nobody and bool(self._peers.members)
         if link_fails and dead_count and not may_be_deaf:
             self.is_away = True

@@ -1,7 +1,7 @@
-"""Tells a speaker that takes itself for the first after a boot that it has only replaced another. Pure.
+"""Lets a new speaker Pod find out that it only replaces another, although it seems to be the first after a boot. Pure.
 
-The boot marker is lost with the Pod. But the other speakers have seen the previous one leave. If that was after the boot, the
-node has not booted since. Both times are durations, so no clocks are compared.
+The file of boot_marker.py is lost with the Pod. But the other speakers saw the previous one leave, and say how long ago.
+If the host's uptime is longer than that, it has not booted since. Both are durations, so no clocks are compared.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ LATE_NEWS_S: Final = 2 * ANSWER_S
 
 
 class Predecessors:
-    """The speakers that have left lately, each with its last preempt delay."""
+    """The speakers that have left lately, each with the time at which it left and its last preempt delay."""
 
     def __init__(self) -> None:
         self._left: dict[NodeName, tuple[float, PreemptDelay | None]] = {}

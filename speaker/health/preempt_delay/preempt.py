@@ -69,7 +69,10 @@ class PreemptTimer:
             self.state = PreemptState.DROPPED_OUT
 
     def update(self, now: float, *, is_ready: bool, others_stayed: bool) -> None:
-        """Advance the delay's state to `now`. The node `is_ready` once it has joined and kube-proxy has synced."""
+        """Advance the delay's state to `now`. The node `is_ready` once it has joined and kube-proxy has synced.
+
+        `others_stayed` says that another node has kept serving. If none has, the delay is WAIVED.
+        """
         if self.state is PreemptState.BOOTING and is_ready:
             self._wait(PreemptState.AFTER_BOOT, self._delay_s, now, others_stayed=others_stayed)
         if self._hold_down is not None and now >= self._dropout_ends_at:
@@ -77,7 +80,7 @@ class PreemptTimer:
             wait_s = self._hold_down.length_s
             if wait_s or self.state is PreemptState.WAIVED:
                 self._wait(PreemptState.AFTER_DROPOUTS, wait_s, now, others_stayed=others_stayed)
-            if self.state is PreemptState.WAIVED:  # The outage of a switch does not lengthen a node's next wait.
+            if self.state is PreemptState.WAIVED:  # All nodes were away, so this one's next wait must not grow.
                 self._hold_down.length_s = 0.0
             self._hold_down.start(now)
         if now >= self.ends_at:

@@ -48,7 +48,7 @@ class PreemptRunner:
         self._delay = PreemptTimer(delay_s, has_just_booted=has_just_booted)
         self._dropouts = Dropouts(self._membership.peers)
         self._covers_routes = has_just_booted
-        self._place = LAST_PLACE
+        self._place = LAST_PLACE  # This node's position among the waiting nodes, in the order in which they began to wait.
         self._knows_predecessor = False
         self._expects_others_until = self._now() + JOIN_WAIT_MAX_S
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
@@ -107,7 +107,7 @@ class PreemptRunner:
             self._timer.no_later_than(self._expects_others_until)
 
     def _follow_routers(self, now: float) -> None:
-        """Extend the delay to BGP routes if the routers have lost this node. A silent router may have lost all nodes alike."""
+        """Extend the delay to BGP routes if a session has ended, or a router was silent and other nodes kept serving."""
         own = self._exchange.reports[self._exchange.me]
         self._dropouts.follow_sessions(own.peers_down if own else (), now)
         state = self._delay.state
@@ -122,7 +122,7 @@ class PreemptRunner:
         speakers = self._exchange.speakers
         own = speakers.health.get(self._exchange.me)
         waits_for_proxy = own is not None and STARTING in own.faults
-        # A speaker that has soon given up on the others may yet meet them, and only then learns whether they have stayed.
+        # The wait to join may end before any other speaker is met. Only such a meeting shows whether the others kept serving.
         has_met_nobody = bool(speakers.unreached) and len(self._membership.peers.names) == 1
         expects_others = has_met_nobody and now < self._expects_others_until
         return not speakers.join_wait and not waits_for_proxy and not expects_others

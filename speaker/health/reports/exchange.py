@@ -51,7 +51,7 @@ class HealthExchange:
             health = self.membership.peers.with_earlier_sessions(health)
             self._timer.set(self._common.wake_at())
             self._derived_from = plain
-            # With fixed timings, members have no marker, and only their reports show that they are ours.
+            # With fixed memberlist timings, a member's metadata lacks our marker. Its report proves that it runs metallb-py.
             self._speakers = replace(plain, members=frozenset(health), health=health, all_ours=True) if health else plain
         return self._speakers
 
@@ -73,7 +73,7 @@ class HealthExchange:
 
     def _publish(self) -> None:
         meta = report.encode(self._own)
-        self._learn(self.me, meta)  # Elect by what the others see, even if it was shortened.
+        self._learn(self.me, meta)  # encode() may shorten the report, and this node must elect by the version that others see.
         self.membership.set_meta(meta)
 
     def _learn(self, node: NodeName, meta: bytes) -> None:

@@ -40,7 +40,7 @@ from speaker.decide.steering_facts import SteeringFacts
 SIZE_MAX: Final = 480
 """The size limit of an encoded report. memberlist allows 512 bytes, including its own marker."""
 PEERS_DOWN_MAX: Final = 16
-"""The most failed BGP sessions that a report lists. A node with more sessions down reports that it has none."""
+"""The most failed BGP sessions that a report lists. A node with more sessions down reports that none is established."""
 _PROXY_STARTING: Final = Fault(Check.KUBE_PROXY_STARTING)
 
 
@@ -81,7 +81,7 @@ class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     rules: int = Rules.BASIC
     steers_plainly: int = Steers.NO.value
     plain_evidence: Any = None
-    """0.14 has its `steers` and `evidence` here. It has no tunnel, so each side takes the other for one that does not steer."""
+    """These two hold the places of 0.14's `steers` and `evidence`. 0.14 has no tunnel, so the releases ignore each other's."""
     gateways: Mapping[int, bool] = {}
     """The gateways that may work for this node, by a short ID, and whether each is known to; see gateways.py."""
     macs: Mapping[bytes, bytes] = {}
@@ -176,7 +176,7 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Hea
 
 
 def _exempt_from_preempt_delay(health: Health) -> list[NodeName]:
-    """Return the nodes that publish a preempt delay which is not in effect. A speaker that is still alone keeps its own."""
+    """Return the nodes whose published preempt delay is void: all if several nodes were all away, else those WAIVED."""
     delays = {node: own.preempt_delay for node, own in health.items() if own.preempt_delay is not None}
     if not delays:
         return []
@@ -227,7 +227,7 @@ def _between_speakers(last: NodeHealth) -> NodeHealth:
 
 
 def _with_predecessor(health: NodeHealth, last_report: HealthReport) -> NodeHealth:
-    """Return the health by which 0.14 ranks a new speaker, while one of that release still publishes the previous one's."""
+    """Merge a new speaker's health with its predecessor's report, which a speaker of 0.14 still publishes. 0.14 ranks by it."""
     faults = sorted({*health.faults, *last_report.faults})
     delay = health.preempt_delay if last_report.stopping is Stopping.MAY_SHUT_DOWN else last_report.preempt_delay
     return replace(health, faults=tuple(faults), preempt_delay=delay)

@@ -15,7 +15,7 @@ class SessionRelay:
     """The last reports of the speakers that have left lately. Each is kept for REPLACEMENT_S."""
 
     def __init__(self) -> None:
-        self._left: dict[NodeName, tuple[float, bytes]] = {}
+        self._left: dict[NodeName, tuple[float, bytes]] = {}  # When each left, and its encoded report.
 
     def on_left(self, node: NodeName, meta: bytes, now: float) -> None:
         """Record that a speaker has said that it stops."""

@@ -1,7 +1,7 @@
 """Keeps a node whose Service proxy has just started from taking IPs until it is known to forward. Pure.
 
-A health port cannot tell: kube-proxy is healthy before it has rules, and Cilium's port is off by default. So the node publishes
-KubeProxyStarting itself, which speakers of all releases rank alike. It still announces an IP that no healthier node can.
+A health port does not show that: kube-proxy is healthy before it has rules, and Cilium's port is off by default. So the node
+publishes the fault KubeProxyStarting, which all releases rank alike. It still announces an IP that no healthier node can.
 
 | state    | meaning                         | next state                                                                 |
 |----------|---------------------------------|----------------------------------------------------------------------------|

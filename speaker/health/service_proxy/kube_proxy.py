@@ -47,6 +47,7 @@ class Result(Enum):
     TIMEOUT = auto()
     """The connection was accepted, and then nothing came."""
     FILTERED = auto()
+    """The attempt to connect got no answer."""
 
 
 class FirstSync(Enum):
@@ -59,7 +60,7 @@ class FirstSync(Enum):
     ONLY_IPV6 = auto()
     DONE = auto()
     UNKNOWN = auto()
-    """It runs, and has no metrics that tell."""
+    """It runs, but its metrics are missing or do not show whether it has synced."""
 
 
 class Masquerading(Enum):
@@ -68,7 +69,7 @@ class Masquerading(Enum):
     ALL = auto()
     OUTSIDE_CLUSTER_CIDR = auto()
     NO_CLUSTER_CIDR = auto()
-    """None, unless it recognizes Pods in another way."""
+    """No client, unless kube-proxy recognizes Pods by something other than a clusterCIDR."""
     UNKNOWN = auto()
 
 
@@ -138,8 +139,8 @@ _PUBLISHED: Final = {_Phase.STARTING: KubeProxyState.STARTING, _Phase.SYNCED: Ku
 class ProxyCheck:
     """Watches one kube-proxy. Only `failing` is a fault.
 
-    It begins while kube-proxy works on other nodes, and here has been DOUBTFUL for DOWN_S, or hangs with rules that may be
-    outdated. Only a sync ends it.
+    The fault begins when kube-proxy has been DOUBTFUL for DOWN_S, or hangs with rules that may be outdated, provided that it
+    works on other nodes. Only a sync ends the fault.
     """
 
     def __init__(self, now: float) -> None:

@@ -27,7 +27,7 @@ HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
 async def http_get(host: str, port: int, path: str) -> Response | Result:
     """Return the response, or why there is none.
 
-    Of the metrics, it has only kube-proxy's lines. On k3s and MicroK8s, megabytes of the API server's come with them.
+    From /metrics, only kube-proxy's sync metrics are kept. k3s and MicroK8s serve megabytes of the API server's there too.
     """
     line_prefix = kube_proxy.SYNC_METRICS if path == _METRICS_PATH else b""
     loop = asyncio.get_running_loop()

@@ -5,9 +5,9 @@ A missing session alone proves nothing: the router may never have accepted this 
 * The previous speaker on this node had it, and its router is not down for everybody.
 * It fails for a reason that every new speaker would meet, such as a deleted Secret, and another speaker still has it.
 
-Another rollout replaces a speaker that is not Ready at once. So that speaker passes on which sessions it waits for, and its
-successor waits for them too. A successor of the same revision does not: deleting the Pod is how an operator goes on without a
-session.
+A speaker with a lost session stays not Ready, and a second rollout would replace it at once. So it passes on which sessions it
+waits for, and its successor waits for them too. A successor of the same DaemonSet revision does not wait, so that an operator
+can delete the Pod to go on without the session.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ def missing_sessions(
     for peer in sorted(down.keys() | invalid_peers):
         if has_record or peer in valid_peers:
             had_it = _had_session(predecessor, peer_id(peer))
-        else:  # Nothing tells an established session from a BGPPeer that was never valid, so infer it from the rest.
+        else:  # No record shows if this invalid BGPPeer ever worked. Presume so if a session did, and no valid one is left.
             had_it = had_any_session(predecessor) and not valid_peers
         if peer in errors:
             cause = errors[peer].message

@@ -32,20 +32,20 @@ class BoundIP(msgspec.Struct, frozen=True):
 def find(
     interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]], world: World, plan: Plan, *, any_interface: bool
 ) -> list[BoundIP]:
-    """Return the IPs that the kernel replies for.
+    """Return the layer 2 Service IPs for which the kernel answers ARP or NDP itself, because an interface has them.
 
-    With `any_interface` (arp_ignore 0) it does so for IPv4 on lo or a dummy too.
+    With `any_interface` (arp_ignore is 0), an IPv4 address on lo or a dummy interface counts too.
     """
     node = world.cluster.nodes.get(world.me)
     # A pool of exactly a Node's IP is deliberate, and only that node announces it.
     own = () if node is None else node.addresses
     on_the_wire = {link.name for link in world.links if link.broadcast and not link.noarp}
     replied_for = {
-        one.ip: name
+        configured.ip: name
         for name, addresses in interfaces.items()
         if name != IPVS_INTERFACE
-        for one in addresses
-        if one.ip not in own and (name in on_the_wire or (any_interface and one.version == 4))
+        for configured in addresses
+        if configured.ip not in own and (name in on_the_wire or (any_interface and configured.version == 4))
     }
     bound = []
     for address, interface in replied_for.items():
@@ -61,10 +61,14 @@ async def run(log: Logger, warn: Callable[[ServiceKey, str, str], None], node: s
     reported: set[BoundIP] = set()
     while True:
         current = set(found())
-        for one in current - reported:
-            log.warning("address_bound_to_interface", service=one.service, address=str(one.address), interface=one.interface)
+        for bound in current - reported:
+            log.warning(
+                "address_bound_to_interface", service=bound.service, address=str(bound.address), interface=bound.interface
+            )
             warn(
-                one.service, REASON, f'{one.address} is configured on {one.interface} of node "{node}". {CODES["LB091"].remedy}'
+                bound.service,
+                REASON,
+                f'{bound.address} is configured on {bound.interface} of node "{node}". {CODES["LB091"].remedy}',
             )
         reported = current
         await asyncio.sleep(CHECK_INTERVAL_S)

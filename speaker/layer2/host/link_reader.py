@@ -147,7 +147,8 @@ class LinkReader:
                 self._set_links(links)
                 async for message in netlink.get():
                     links = self._apply(links, message)
-                    # The kernel announces only its own IPs then. Any link may be stacked on the bond, so it counts for all.
+                    # After a bond's failover the kernel announces only its own IPs, so the speaker must announce the rest.
+                    # Any link may be stacked on the bond, so one counter serves all links.
                     self._failovers += message.get_attr("IFLA_EVENT") in FAILOVER_EVENTS
 
     def _apply(self, links: Mapping[int, Link], message: Mapping[str, Any]) -> Mapping[int, Link]:
@@ -177,6 +178,6 @@ class LinkReader:
             self._set_gateways(self._gateways)  # Announcements do not wait for the retry.
             raise
 
-    def _set_gateways(self, found: gateways.Gateways) -> None:
-        self._gateways = found
-        self._listener.set_gateways(found)
+    def _set_gateways(self, default_gateways: gateways.Gateways) -> None:
+        self._gateways = default_gateways
+        self._listener.set_gateways(default_gateways)

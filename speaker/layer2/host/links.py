@@ -135,9 +135,9 @@ class LinkWatch:
             self._dirty.set()
 
 
-def _without_own(found: gateways.Gateways, addresses: Addresses) -> gateways.Gateways:
+def _without_own(default_gateways: gateways.Gateways, addresses: Addresses) -> gateways.Gateways:
     """Drop the routes through a link's own address, which only say that everything is on-link."""
-    return frozenset((index, ip) for index, ip in found if all(own.ip != ip for own in addresses.get(index, ())))
+    return frozenset((index, ip) for index, ip in default_gateways if all(own.ip != ip for own in addresses.get(index, ())))
 
 
 def _shared_subnets(links: Mapping[int, Link]) -> list[Network]:
@@ -148,8 +148,8 @@ def _shared_subnets(links: Mapping[int, Link]) -> list[Network]:
 def _mark_routes(links: dict[int, Link], addresses: Addresses) -> None:
     """Where several links have addresses in one subnet, mark those that the kernel's route does not use."""
     for subnet in _shared_subnets(links):
-        own = {address.ip: index for index, some in addresses.items() for address in some if address in subnet}
-        source = source_address(subnet, own)
+        link_index_of = {address.ip: index for index, on_link in addresses.items() for address in on_link if address in subnet}
+        source = source_address(subnet, link_index_of)
         for index, link in links.items():
-            if source is not None and subnet in link.subnets and own.get(source, index) != index:
+            if source is not None and subnet in link.subnets and link_index_of.get(source, index) != index:
                 links[index] = replace(link, routed_elsewhere=(*link.routed_elsewhere, subnet))

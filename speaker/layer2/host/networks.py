@@ -25,19 +25,19 @@ def annotation_value(
     links: Sequence[Link], addresses: Mapping[InterfaceName, Sequence[InterfaceAddress]], excluded: re.Pattern[str] | None
 ) -> str:
     """Return the annotation for these links: the networks of the links that are suitable for announcements."""
-    fit = (
-        one
-        for one in interfaces.without_excluded(links, excluded)
-        if one.broadcast and not one.noarp and not one.master and len(one.mac) == MAC_LENGTH
+    suitable = (
+        link
+        for link in interfaces.without_excluded(links, excluded)
+        if link.broadcast and not link.noarp and not link.master and len(link.mac) == MAC_LENGTH
     )
-    return networks.write({one.name: addresses.get(one.name, ()) for one in fit})
+    return networks.write({link.name: addresses.get(link.name, ()) for link in suitable})
 
 
 async def run(watch: LinkWatch, state: StateWriter, excluded: re.Pattern[str] | None) -> None:
     """Keep the annotations up to date until cancelled."""
     while True:
         if watch.synced:
-            gateways = networks.write_ips(one for link in watch.links for one in link.gateways)
+            gateways = networks.write_ips(gateway for link in watch.links for gateway in link.gateways)
             state.annotate(
                 {
                     networks.NETWORKS: annotation_value(watch.links, watch.addresses, excluded),

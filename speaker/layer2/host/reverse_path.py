@@ -64,7 +64,7 @@ def report(links: Iterable[Link], read: ReadSysctl) -> Mapping[str, InterfaceSta
             carrier=link.carrier,
             rp_filter=rp_filter(link.name, read),
             forwarding=forwarding(link.name, read),
-            default_routes=sorted({one.version for one in link.gateways}),
+            default_routes=sorted({gateway.version for gateway in link.gateways}),
             subnets=list(map(str, link.subnets)),
             routed_elsewhere=list(map(str, link.routed_elsewhere)),
         )

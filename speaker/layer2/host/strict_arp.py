@@ -24,9 +24,9 @@ REMEDY: Final = "set ipvs.strictARP: true in the ConfigMap kube-system/kube-prox
 
 def find_bound_ip(interfaces: Mapping[InterfaceName, Iterable[InterfaceAddress]], services: Container[IPAddress]) -> str:
     """Return "IP on interface" for a Service IP that is on kube-proxy's interface; empty if there is none."""
-    for one in interfaces.get(IPVS_INTERFACE, ()):
-        if one.version == 4 and one.ip in services:
-            return f"{one.ip} on {IPVS_INTERFACE}"
+    for address in interfaces.get(IPVS_INTERFACE, ()):
+        if address.version == 4 and address.ip in services:
+            return f"{address.ip} on {IPVS_INTERFACE}"
     return ""
 
 
@@ -46,11 +46,11 @@ async def run(log: Logger, warn: Callable[[str, str], None], find_ip: Callable[[
     """Check periodically; each time the problem appears, log it and call `warn` with an Event reason and message."""
     reported = False
     while True:
-        found = find_ip()
-        affected = bool(found) and kernel_replies(read)
+        bound_ip = find_ip()
+        affected = bool(bound_ip) and kernel_replies(read)
         if affected and not reported:
             text = (
-                f"this node has {found} and replies to ARP requests for all such Service IPs, "
+                f"this node has {bound_ip} and replies to ARP requests for all such Service IPs, "
                 f"even if another node announces them: {REMEDY}"
             )
             log.warning("strict_arp_off", problem=text)

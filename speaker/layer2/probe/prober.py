@@ -74,7 +74,7 @@ class AddressProber:
         self._timer.no_later_than(self._loop.time())
 
     def _step(self) -> None:
-        # A filter that is briefly too wide is cheaper than thousands of rebuilds.
+        # A finished IP stays in the filters until another is added or all are done. That saves thousands of rebuilds.
         if self._filters_stale or not self._scheduler:
             self._filters_stale = False
             self._sync_sockets()
@@ -99,7 +99,7 @@ class AddressProber:
         try:
             for frame in self._sockets[key].frames():
                 message = read(frame)
-                if not isinstance(message, arp.Drop | ndp.Drop) and frame[6:12] not in ignored:
+                if not isinstance(message, arp.Drop | ndp.Drop) and frame[6:12] not in ignored:  # The source MAC address.
                     self._scheduler.receive(key[0], message, self._loop.time())
         except OSError as error:
             self._log.debug("interface_read_failed", interface=key[0], protocol=key[1].value, error=str(error))

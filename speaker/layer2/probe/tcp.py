@@ -33,7 +33,7 @@ _FlowKey = tuple[IPAddress, int, int]
 async def connect(
     flows: Sequence[tuple[InterfaceName, Flow]], open_socket: OpenSocket = PacketSocket
 ) -> Sequence[Response | None]:
-    """Return the response for each flow; None for a timeout. The flows' source ports are ignored: each repeat gets its own.
+    """Return the response for each flow; None for a timeout. The flows' source ports are ignored, and free ones are used.
 
     Raises:
         OSError: an interface cannot be used.

@@ -42,7 +42,8 @@ TOO_MANY: Final = f"only the {MAX_INTERFACES} oldest usable interfaces of a node
 LISTEN_FIRST_S: Final = 0.02
 """How long an interface outside an IP's subnet waits before it announces the IP.
 
-If it is on the same switch as the one inside, it hears that meanwhile, and stays silent. It has no steering rules for the IP.
+If it shares a segment with the interface inside the subnet, it hears that one's announcement meanwhile, and stays silent.
+It must not attract the IP's traffic, because it has no steering rules for it.
 """
 RETRY_S: Final = 10.0
 """How long to wait before opening a socket again on a link where it failed: most causes pass."""
@@ -90,8 +91,9 @@ class ResponderEngine:
         self._before_announcing = before_announcing
         self._is_held = is_held
         self._held: dict[tuple[InterfaceName, bytes], tuple[SendFrame, bool]] = {}
+        """The frames that wait for send_held(), by interface and content, each with whether it answers a unicast request."""
         self._budget = budget or arp_budget.ArpBudget()
-        self._deferred: dict[tuple[InterfaceName, bytes], SendFrame] = {}
+        self._deferred: dict[tuple[InterfaceName, bytes], SendFrame] = {}  # These wait for the budget, or for LISTEN_FIRST_S.
         self._deferred_timer = Timer(self._send_deferred)
         self._sockets = Listeners(self._read, open_socket)
         self._failing: set[Key] = set()
@@ -109,7 +111,7 @@ class ResponderEngine:
         self._over_limit = False
         self._retry = Timer(self._retry_unusable)
         self._timer = Timer(self._tick)
-        self._coarse: dict[Key, Sequence[bytes]] = {}
+        self._coarse: dict[Key, Sequence[bytes]] = {}  # The sockets that await a precise filter, each with its packed IPs.
         self._coarse_timer = Timer(self._refine_filter)
 
     def owned(self) -> Mapping[IPAddress, frozenset[InterfaceName]]:
@@ -148,14 +150,14 @@ class ResponderEngine:
     def _sync_responder(self) -> None:
         """Pass the interfaces that have sockets to the responder, and schedule a retry for the unusable ones."""
         before, self._links = self._links, dict(self._open)
-        moved = {name for name, link in before.items() if self._path_changed(link, self._links.get(name))}
+        path_changed = {name for name, link in before.items() if self._path_changed(link, self._links.get(name))}
         self._segments.update(self._links)
-        if back := {
+        if carrier_gained := {
             name for name, link in self._links.items() if link.carrier and not (name in before and before[name].carrier)
         }:
-            self._before_announcing([address for address, on in self.owned().items() if on & back])
+            self._before_announcing([address for address, on in self.owned().items() if on & carrier_gained])
         self._perform(self._responder.set_interfaces(self._links.values(), self._loop.time()), self._open)
-        self._announce_on(moved)
+        self._announce_on(path_changed)
         left_out = sum(why == TOO_MANY for _, why in self._unusable.values())
         if left_out and not self._over_limit:
             remedy = "exclude Pod interfaces with announcedInterfacesToExclude"
@@ -249,6 +251,7 @@ class ResponderEngine:
         self._apply_effects([effect for effect in deferred if self._is_current(effect)], may_defer=False)
 
     def _is_current(self, effect: SendFrame) -> bool:
+        """Return whether a delayed frame is still right: its IP is owned, and its source MAC address is the interface's."""
         is_owned = effect.interface in self.owned().get(effect.address, ())
         if not is_owned or _socket_for(effect) not in self._sockets:
             return False
@@ -282,10 +285,7 @@ class ResponderEngine:
         self._timer.no_later_than(self._responder.wake_at())
 
     def _set_filter(self, key: Key, targets: Sequence[bytes]) -> None:
-        """Set a socket's BPF filter to pass requests for these IPs.
-
-        Many IPs first get an approximate filter, until the set has stopped changing for a moment.
-        """
+        """Set a socket's BPF filter to pass requests for these IPs. Many get an approximate one until they stop changing."""
         coarse = len(targets) > PRECISE_FILTER_MAX
         try:
             if not self._sockets.listen(key, targets, coarse=coarse):
@@ -297,10 +297,7 @@ class ResponderEngine:
             self._coarse_timer.set(self._loop.time() + PRECISE_AFTER_S)
 
     def _refine_filter(self) -> None:
-        """Replace one socket's approximate BPF filter with an exact one.
-
-        Each takes milliseconds, so the next is scheduled separately.
-        """
+        """Replace one socket's approximate BPF filter with an exact one. That takes milliseconds, so the next socket waits."""
         key = next(iter(self._coarse))
         targets = self._coarse.pop(key)
         if key in self._sockets:
@@ -325,7 +322,7 @@ class ResponderEngine:
 
     def _receive(self, name: InterfaceName, message: Message, now: float) -> None:
         effects = self._responder.receive(name, message)
-        # An interface that does not serve the IP filters the request out, which must not look like leaving the segment.
+        # Learn only from a message that all of the segment's interfaces listen for. One that filters it out would seem gone.
         all_listen = all(self._segments.shared_with(name) <= self.owned()[effect.address] for effect in effects)
         if all_listen and self._segments.observe(name, message, now):
             shared = self._segments.shared_with(name)
@@ -348,7 +345,7 @@ class ResponderEngine:
         return bool(inside) and effect.interface not in inside
 
     def _apply_effects(self, effects: Iterable[Effect], *, unicast: bool = False, may_defer: bool = True) -> None:
-        first: list[SendFrame] = []
+        first_announcements: list[SendFrame] = []
         for effect in effects:
             match effect:
                 case SendFrame() if self._is_held(effect.address):
@@ -362,12 +359,12 @@ class ResponderEngine:
                         self._defer(effect, arp_budget.RETRY_S)
                 case SendFrame():
                     if self._send(effect):
-                        first.append(effect)
+                        first_announcements.append(effect)
                 case Claimed():
                     self._on_claim(effect)
                 case _:
                     assert_never(effect)
-        for effect in first:  # After all frames are sent: writing log lines takes longer than sending.
+        for effect in first_announcements:  # After all frames are sent: writing log lines takes longer than sending.
             self._log.info("first_garp_sent", address=str(effect.address), interface=effect.interface)
 
     def _defer(self, effect: SendFrame, delay_s: float) -> None:

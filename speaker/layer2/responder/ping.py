@@ -67,8 +67,8 @@ class PingResponder:
         now = asyncio.get_running_loop().time()
         try:
             for frame in self._sockets[key].frames():
-                found = echo.reply(frame)
-                if found is not None and key[0] in self._owned().get(found[0], ()) and self._bucket.take(now):
-                    self._sockets[key].send(found[1])
+                reply = echo.reply(frame)  # The pinged IP, and the frame that answers.
+                if reply is not None and key[0] in self._owned().get(reply[0], ()) and self._bucket.take(now):
+                    self._sockets[key].send(reply[1])
         except OSError:  # The interface went down; the next sync reopens the socket.
             self._sockets.close([key])

@@ -9,8 +9,8 @@ from config.model import Config, InterfaceName, IPAddress
 
 RATE_PER_S: Final = 100
 
-Owned = Mapping[IPAddress, frozenset[InterfaceName]]
-Key = tuple[InterfaceName, int]
+Owned = Mapping[IPAddress, frozenset[InterfaceName]]  # This node's IPs, each with the interfaces that announce it.
+Key = tuple[InterfaceName, int]  # An interface and an IP version.
 
 
 class TokenBucket:
@@ -34,9 +34,9 @@ class TokenBucket:
 def targets(owned: Owned, config: Config) -> dict[Key, list[bytes]]:
     """Return the packed IPs that reply to ping, by interface and IP version."""
     pools = [pool for pool in config.pools.values() if pool.ping]
-    found: dict[Key, list[bytes]] = {}
+    packed_ips: dict[Key, list[bytes]] = {}
     for address, names in owned.items() if pools else ():
         if any(address in pool for pool in pools):
             for name in names:
-                found.setdefault((name, address.version), []).append(address.packed)
-    return found
+                packed_ips.setdefault((name, address.version), []).append(address.packed)
+    return packed_ips

@@ -107,7 +107,10 @@ class RequestSampler:
             return
         self._listening_for = config
         ranges = [
-            (int(one.first), int(one.last)) for pool in config.pools.values() for one in pool.ranges if one.first.version == 4
+            (int(span.first), int(span.last))
+            for pool in config.pools.values()
+            for span in pool.ranges
+            if span.first.version == 4
         ]
         tap.set_ranges(ranges)
 

@@ -167,11 +167,14 @@ class Segments:
 def is_unicast(message: Message) -> bool:
     """Return whether a message was sent to a single MAC address."""
     destination = message.destination if isinstance(message, arp.ArpRequest | arp.ArpReply) else message.destination_mac
-    return not destination[0] & 1
+    return not destination[0] & 1  # This bit is set in multicast and broadcast addresses.
 
 
 def preference(link: Link, address: IPAddress) -> tuple[int, ...]:
-    """Rank an interface: strict rp_filter needs the route back to the client on it, loose rp_filter any IPv4 address."""
+    """Return a sort key by which the best interface to answer for an IP is the greatest.
+
+    Strict rp_filter needs the route back to the client on that interface, and loose rp_filter needs any IPv4 address on it.
+    """
     subnets = link.subnets_of(address.version)
     routed = [subnet for subnet in subnets if subnet not in link.routed_elsewhere]
     return (

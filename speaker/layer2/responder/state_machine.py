@@ -73,7 +73,7 @@ class SendFrame(msgspec.Struct, frozen=True):
 
     @property
     def is_optional(self) -> bool:
-        """Whether it is a round's second form of gratuitous ARP. The forms take turns, because some hosts accept only one."""
+        """Whether the ARP budget may drop this gratuitous ARP. Requests and replies take turns, as some hosts ignore one."""
         return self.kind is (FrameKind.GRATUITOUS_REQUEST if self.round % 2 else FrameKind.GRATUITOUS_REPLY)
 
 

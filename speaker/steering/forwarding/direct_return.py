@@ -155,7 +155,7 @@ class DirectReturn:
         self._touched_ips += before.by_ip | after.by_ip
 
     def _merge_ips(self) -> None:
-        """Update `shares` for the touched IPs. Readers detect a change by identity, so the first one copies the mapping."""
+        """Update `shares` for the touched IPs. Readers compare by identity, so the mapping is copied at the first change."""
         touched = self._touched_ips
         self._touched_ips = []
         shares = None

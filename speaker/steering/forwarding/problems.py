@@ -4,7 +4,7 @@ Forwarding needs three things, and each can fail:
 
     rules       kube-proxy and the kernel support the rules, and nft accepts their updates
     tunnel      it is set up, and other nodes answer through it (tunnel/)
-    next node   so does the node that would take an IP over (move_readiness.py)
+    next node   the tunnel reaches the node that would take an IP over (move_readiness.py)
 
 Each caller has a question of its own. A reason is a text for the operator, and is empty if all is well.
 

@@ -31,7 +31,7 @@ PINGS_MAX: Final = 500
 class OldIpPings:
     """Finds out which old Pod IPs are in use. Keep run() running; it is idle unless follow() has been given some.
 
-    `changed` is called when `in_use` has grown. An IP without a bridge counts as silent, and is not pinged.
+    `changed` is called when `in_use` has grown. An IP is not pinged, and counts as silent, until its node has a Pod bridge.
     """
 
     def __init__(self, ping: SendPodPing, peers: PeerTable, changed: Callable[[], None], bridges: PodBridges) -> None:
@@ -69,12 +69,12 @@ class OldIpPings:
 
     async def _ping_once(self, addresses: list[IPAddress]) -> None:
         limit = PINGS_MAX // max(len(self._peers.names), 2)
-        self._add_in_use(set(addresses[limit:]))
+        self._add_in_use(set(addresses[limit:]))  # An IP that cannot be watched must not stay redirected.
         addresses = addresses[:limit]
         with ExitStack() as opened:
             try:
-                safe = await self._bridges.ips_behind_one({address: self._redirected[address] for address in addresses})
-                pings = {address: opened.enter_context(closing(self._ping(address))) for address in safe}
+                pingable = await self._bridges.ips_behind_one({address: self._redirected[address] for address in addresses})
+                pings = {address: opened.enter_context(closing(self._ping(address))) for address in pingable}
             except OSError as error:  # As without CAP_NET_RAW.
                 self._warn_once(error)
                 self._add_in_use(set(addresses))
@@ -83,7 +83,7 @@ class OldIpPings:
             for _ in range(READS_PER_PING):
                 await asyncio.sleep(READ_S)
                 self._add_in_use({address for address, ping in pings.items() if ping.answered()})
-                # Another node has booted. Only silence before its Pods start shows that they are new ones.
+                # New IPs mean that another node has booted. Ping them at once: only those found silent count as `abandoned`.
                 has_new_ips = bool(self._redirected.keys() - self.in_use - set(addresses))
                 if has_new_ips:
                     return

@@ -31,7 +31,7 @@ class EndpointIndex:
                 self._by_pod[endpoint.pod].append(endpoint)
                 self.by_ip[endpoint.address].append(endpoint)
                 self.services_on[endpoint.node].add(key)
-        for ip, endpoints in self.by_ip.items():  # An IP that a Pod has now no longer means the one that had it.
+        for ip, endpoints in self.by_ip.items():  # If a new Pod has taken an old Pod's IP, keep only the new Pod's endpoints.
             current = [endpoint for endpoint in endpoints if not is_former(endpoint.node or "")]
             self.by_ip[ip] = current or endpoints
 

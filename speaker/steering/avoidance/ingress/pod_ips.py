@@ -178,7 +178,7 @@ class PodIpPlanner:
             if service is not None and service.spec.session_affinity == "ClientIP":
                 return f"Service {key} has sessionAffinity"
         sample = self.workloads.samples.find_in_any(services, candidate.name)
-        # A Service's annotation may ask for fast failover.
+        # A volume claim is no obstacle if a Service's annotation asks for fast failover.
         claim_is_waived = sample.nature is Nature.HAS_CLAIM and candidate.opted_in
         if sample.nature is not Nature.STATELESS and not claim_is_waived:
             return _WHY_NOT_REPLACEABLE[sample.nature]

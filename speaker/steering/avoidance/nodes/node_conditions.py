@@ -114,7 +114,7 @@ class NodeConditions:
         maybe_shutting_down = self.reboots.nodes(Stage.SPEAKER_STOPPED)
 
         # A booted node probably works, so it is left to kube-proxy if that may have newer endpoints than we do.
-        # A silent node may have had the API server, and then kube-proxy's watch hangs like ours.
+        # But not while a node is silent: it may have run the API server, and then kube-proxy's watch hangs like ours.
         proxy_may_know_more = watch_is_stale and not silent
         booted = [] if proxy_may_know_more else self.reboots.latest_boots(world)
         may_miss_new_pods = watch_is_stale and silent.isdisjoint(in_use)

@@ -1,4 +1,4 @@
-"""Checks that a redirect of a cluster IP gives Pods the same client IP to see as kube-proxy does.
+"""Checks that Pods see the same client IP through a redirect of a cluster IP as through kube-proxy's rules.
 
 Our rules masquerade the node's own connections, but not those of its Pods. kube-proxy does the same if it has a clusterCIDR and
 masqueradeAll is off. With other settings, a redirect would change the source IP that network policies match, so cluster IPs are

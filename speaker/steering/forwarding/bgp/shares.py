@@ -34,8 +34,8 @@ from speaker.steering.forwarding.bgp.servers import ELSEWHERE, KEEPS_PACKETS, ch
 def routed_pool(service: Service, cluster: Cluster) -> PoolName | None:
     """Return a Service's pool, if the rules of BGP divide its connections.
 
-    They also suit an IP that layer 2 announces too, because they work wherever a packet arrives. But where both can apply,
-    only route failover shows that a router is the way to the IP. Without it, the rules of layer 2 are kept. They also are for
+    BGP's rules work wherever a packet arrives, so they also apply to an IP that layer 2 announces too, with two exceptions.
+    A Local Service keeps the rules of layer 2, unless route failover shows that clients come through a router. And so does
     an IP on a network without a router: its clients use ARP, and the routers' segment does not say who can serve them.
     """
     config = cluster.config

@@ -27,7 +27,7 @@ from speaker.steering.forwarding.rules import connection_sets
 from speaker.steering.rule_loading.pod_networks import NetworkSet
 
 ELEMENTS_AT_ONCE: Final = 5000
-"""How many go into one commit. A change of the rules waits for at most one such commit."""
+"""How many set elements go into one commit. A change of the rules waits for at most one such commit."""
 LOOKUPS_AT_ONCE: Final = 500
 LOOKUP_PAUSE_S: Final = 0.02
 """The pause after so many lookups in forget_ended(). It leaves most of the CPU to the seeding for another move."""
@@ -59,8 +59,8 @@ class Connections:
     async def seed(self, buckets: BucketsByIp, policies: Policies, fresh: BucketsByIp = _NO_BUCKETS) -> Seeded:
         """Copy the open connections in these hash buckets from conntrack into the nftables sets. Call forget_ended() next.
 
-        In the `fresh` buckets, the rules have recorded since this node became their server. So a handshake that they lack
-        counts as failed, and is left out: its client may have reused the ports for a connection to another node.
+        In the `fresh` buckets, the rules have recorded every live handshake already. So one that conntrack lists there is not
+        copied: it may have failed, and its client may have reused the ports for a connection to another node.
         """
         elements: dict[str, list[str]] = defaultdict(list)
         seeded: dict[str, array[int]] = defaultdict(lambda: array("L"))

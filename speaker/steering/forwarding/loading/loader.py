@@ -46,7 +46,7 @@ PAUSE_FACTOR: Final = 20
 """Counting reads the whole conntrack table, and is followed by a pause this many times as long."""
 LONGEST_PAUSE_S: Final = 30 * POLL_INTERVAL_S
 
-Watched: TypeAlias = AbstractSet[tuple[Device, IPAddress]]
+Watched: TypeAlias = AbstractSet[tuple[Device, IPAddress]]  # The IPs whose packets are counted, each on an interface.
 
 
 class _Content(NamedTuple):
@@ -158,7 +158,7 @@ class Loader:
 
     async def _inherit(self) -> None:
         """Leave a previous speaker's nftables table in effect if it has not expired, and otherwise remove it."""
-        if not self._table.contains("lease", [0]):
+        if not self._table.contains("lease", [0]):  # The lease is this set's only element, until it times out.
             await self._table.load(Ruleset())
             return
         listing = await self._table.listing()

@@ -81,7 +81,7 @@ class Forwarder:
         starts = after.follows_moves and not before.follows_moves  # It can forward, and has run every election once.
         if stops:
             state.placement.forget_rings()
-        if resumes:  # The node may have accepted connections meanwhile. None has conntrack read again.
+        if resumes:  # The node may have accepted connections meanwhile. The value None makes the loader read conntrack again.
             state.inherited.with_connections = None
         if starts:
             self.moves.follow_shares(state.placement.shares, now)

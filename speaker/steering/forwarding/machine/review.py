@@ -54,10 +54,10 @@ class Review:
         self._due_at: dict[IPAddress, float] = {}
         """When an IP needs its next review, even if nothing changes."""
         self._liveness: dict[NodeName, Hashable] = {}
-        """The state in which the draining IPs were reviewed, of each node in their rings."""
+        """For each node in the rings of the draining IPs, its PeerStatus.liveness() at their last review."""
         self._was_cut_off = False
         self._fault_times: drain_expiry.FaultTimes = {}
-        """Kept until no IP is stale. So a node's grace periods end together for all IPs, and need only one load of rules."""
+        """When each fault was first seen, until no IP is stale. So a node's grace periods end together, in one rule load."""
 
     def draining_nodes(self) -> set[NodeName]:
         """Return the other nodes that drain. It matters whether their hosts are alive."""

@@ -49,7 +49,7 @@ class RingMap:
 
     @cached_property
     def contested(self) -> BucketSet:
-        """The buckets whose ring has several nodes. This node is one of them, or only the server would be stored."""
+        """The buckets whose ring has several nodes. This node is in each, since other rings are trimmed to their server."""
         return BucketSet.union(self.drained.values())
 
     def _by_node(self, positions: slice) -> Mapping[NodeName, BucketSet]:

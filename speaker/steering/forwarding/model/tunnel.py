@@ -30,7 +30,7 @@ class TunnelEnd(msgspec.Struct, frozen=True):
 
 
 class TunnelState(msgspec.Struct, frozen=True):
-    """What is known of the tunnel. A node that is in neither set has not been tested to the end."""
+    """What is known of the tunnel. The test of a node is still pending if it is in neither `open_to` nor `closed_to`."""
 
     end: TunnelEnd = TunnelEnd()
     open_to: frozenset[NodeName] = NO_NODES

@@ -144,7 +144,7 @@ class Placement(RingTable):
         for address, buckets in answer.buckets_by_ip.items():
             known = self.rings.get(address)
             if known is not None and answer.node not in known.drains and not buckets - known.held_by(answer.node):
-                continue  # It has no news.
+                continue  # The node names only buckets that it is known to hold.
             if self.is_formerly_routed(address):  # It gets new connections on every node, so no node can tell which are old.
                 continue
             if not peers.serves_tcp(answer.node, address, self.shares.get(address)):  # A failed node must not rejoin a ring.
@@ -152,7 +152,7 @@ class Placement(RingTable):
             if rings := self.track(address):
                 rings.record_answer(answer.node, buckets, answer.connections.get(str(address)), now)
                 is_previous_owner = answer.node in rings.drains and address not in self.shares
-                if is_previous_owner:  # Presumed ones may be wrong. They would have no rules, and keep this one's packets.
+                if is_previous_owner:  # Drop presumed owners: a wrong one has no rules, and would keep this owner's packets.
                     rings.remove_unconfirmed(now)
         self._add_nodes_without_speaker(answer, peers, now)
 
@@ -197,7 +197,7 @@ class Placement(RingTable):
     def forget(self, address: IPAddress) -> None:
         """Drop an IP that no Service has any more."""
         self.owners.forget(address)
-        self.edit(address)
+        self.edit(address)  # This marks it stale, so that the review removes its policy.
         self.rings.pop(address, None)
         self.share_follower.forget(address)
 
