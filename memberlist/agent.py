@@ -76,8 +76,8 @@ class Agent:
         self._stepping = False
         self._stopped: asyncio.Future[None] | None = None
         self._last_token = 0
-        self._joins: dict[int, asyncio.Future[bool]] = {}
-        self._leaves: list[asyncio.Future[None]] = []
+        self._joins: dict[int, asyncio.Future[bool]] = {}  # By token. The result says whether the seed answered.
+        self._leaves: list[asyncio.Future[None]] = []  # The calls of leave() that wait for the message to spread.
 
     # Lifecycle.
 
@@ -272,12 +272,12 @@ class Agent:
         self._timer = None
         if self._core is not None and self._core.awaits_answers():
             assert self._transport is not None
-            self._transport.read_waiting()
+            self._transport.read_waiting()  # An unread ack must not count as missing.
         if self._core is not None:
             self._serve(self._core.tick)
 
     def _serve(self, first: Callable[[float], list[Effect]] | None = None) -> None:
-        """Run the core on all queued inputs and set the timer. An exception closes the agent and is reported by run()."""
+        """Call `first`, run the core on all queued inputs, and set the timer. An exception closes the agent; see run()."""
         self._stepping = True
         completed = False
         try:

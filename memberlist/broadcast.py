@@ -35,7 +35,7 @@ class BroadcastQueue:
     def __init__(self, *, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._order: list[_Item] = []
-        self._about: dict[str, _Item] = {}
+        self._by_member: dict[str, _Item] = {}
         self._next_id = 1
 
     def __len__(self) -> int:
@@ -46,7 +46,7 @@ class BroadcastQueue:
 
     def enqueue(self, name: str, message: bytes) -> int:
         """Queue a message about `name`, replacing the previous one. Return its ID; `id in queue` is true while it is queued."""
-        former = self._about.pop(name, None)
+        former = self._by_member.pop(name, None)
         if former is not None:
             del self._order[bisect_left(self._order, former)]
         item_id = self._next_id
@@ -58,7 +58,7 @@ class BroadcastQueue:
     def prune(self, count: int) -> None:
         """Drop the most often transmitted messages until `count` are left."""
         for item in self._order[count:]:
-            del self._about[item.name]
+            del self._by_member[item.name]
         del self._order[count:]
 
     def take(self, *, part_overhead: int, limit: int, transmits_max: int, count_max: int = 254) -> list[bytes]:
@@ -77,11 +77,11 @@ class BroadcastQueue:
             else:  # Skip to the next message that is short enough, or has more transmits.
                 index = bisect_left(self._order, (item.transmits, part_overhead - limit), index + 1)
         for item in taken:
-            del self._about[item.name]
+            del self._by_member[item.name]
             if item.transmits + 1 < transmits_max:
                 self._add(item._replace(transmits=item.transmits + 1))
         return [item.message for item in taken]
 
     def _add(self, item: _Item) -> None:
         insort(self._order, item)
-        self._about[item.name] = item
+        self._by_member[item.name] = item

@@ -26,7 +26,7 @@ PORT: Final = 7946
 _PACKET_MIN: Final = 512
 _PACKET_MAX: Final = 65_000  # bytes, of the 65,507 that UDP over IPv4 allows; the checksum is not counted in the budget
 _PROTOCOL: Final = (1, 5)  # the supported range of protocol versions
-FLAT_UP_TO: Final = 100  # members; up to this size, flat_log keeps the suspicion timeout of a 10-member cluster
+FLAT_UP_TO: Final = 100  # members; up to this size, the extension flat_log keeps the suspicion timeout of a 10-member cluster
 CHECK_S: Final = 0.05  # timeout of the kernel check (suspicion_resolver.py)
 WATCH_VERDICT_S: Final = 0.14  # from a watcher's first unanswered ping to its suspicion
 
@@ -284,7 +284,7 @@ def detection_time_max_s(config: Config, n: int) -> float:
     return lone_detection_time_max_s(config, n)
 
 
-# Parsers for MetalLB's override file.
+# Parsers for MetalLB's override file. Each raises a ValueError whose text is what it expected.
 _GO_UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _GO_TERM: Final = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
 _GO_DURATION: Final = re.compile(rf"[+]?(0|({_GO_TERM.pattern})+)")
@@ -308,12 +308,12 @@ def _flag(value: object) -> bool:
     return value
 
 
-def _not(value: object) -> bool:
+def _negated_flag(value: object) -> bool:
     return not _flag(value)
 
 
 _Reader: TypeAlias = Callable[[object], object]
-_OVERRIDES: Final[Mapping[str, tuple[str | None, _Reader]]] = {
+_OVERRIDES: Final[Mapping[str, tuple[str | None, _Reader]]] = {  # For each key of the file, the Config field and its parser.
     "TCPTimeout": ("stream_timeout_s", _duration),
     "IndirectChecks": ("indirect_checks", _count),
     "RetransmitMult": ("retransmit_mult", _count),
@@ -322,7 +322,7 @@ _OVERRIDES: Final[Mapping[str, tuple[str | None, _Reader]]] = {
     "PushPullInterval": ("push_pull_interval_s", _duration),
     "ProbeTimeout": ("probe_timeout_s", _duration),
     "ProbeInterval": ("probe_interval_s", _duration),
-    "DisableTcpPings": ("stream_pings", _not),
+    "DisableTcpPings": ("stream_pings", _negated_flag),
     "AwarenessMaxMultiplier": ("awareness_max", _count),
     "GossipNodes": ("gossip_nodes", _count),
     "GossipInterval": ("gossip_interval_s", _duration),

@@ -328,7 +328,7 @@ class Core:
         effects += reactions
         effects += self._send_urgent(now)
         effects += self._report_completed_leave()
-        if self.lag.usual_s:
+        if self.lag.usual_s:  # This process is short of CPU.
             effects += self._report_starvation(now)
         return effects
 
@@ -538,7 +538,7 @@ class Core:
                 effects += self._exchanges.push_pull(sender.endpoint, now)
         if self._active_config.extensions.evidence_hold and sender.suspicion is not None:
             # The suspect shows a sign of life, so probe it once more before it can be declared dead.
-            # The safeguards keep telling it, so one that only sends is deaf. They have set a hold of their own.
+            # The safeguards, if enabled, have already delayed its deadline, and keep asking it to refute.
             hold_s = self._prober.round_s() if self._safeguards is None else 0.0
             sender.suspicion.heard(now, hold_s)
             effects += self._to_effects(self._prober.verify(sender, now), now)

@@ -27,13 +27,13 @@ async def main() -> None:
     """Run the cluster until the survivors have detected the crash."""
     key = secrets.token_bytes(32)
     gone = {name: asyncio.Event() for name in ("anna", "bert", "carl")}
-    ring: list[Agent] = []
+    agents: list[Agent] = []
     for name, event in gone.items():
         config = configured("subsecond", name, "127.0.0.1", 0)
         agent = Agent(config, keyring=Keyring(key), on_event=partial(told, name, event))
         await agent.start()
-        ring.append(agent)
-    anna, bert, carl = ring
+        agents.append(agent)
+    anna, bert, carl = agents
     try:
         for newcomer in (bert, carl):
             await newcomer.join([(str(anna.endpoint.address), anna.endpoint.port)])
@@ -44,7 +44,7 @@ async def main() -> None:
         await gone["bert"].wait()
         sys.stdout.write(f"left over: {', '.join(member.name for member in anna.members())}\n")
     finally:
-        for agent in ring:
+        for agent in agents:
             await agent.stop()
 
 

@@ -131,7 +131,7 @@ class Exchanges:
         reference: int,
         keys: tuple[bytes | None, ...],
     ) -> list[Effect]:
-        self._last_number -= 1
+        self._last_number -= 1  # Outgoing streams have negative numbers; the transport gives accepted ones positive ones.
         reader = self._reader(from_dialer=False)
         stream = Stream(self._last_number, purpose, peer, reader, deadline, reference, message, keys)
         self._open[stream.number] = stream
@@ -145,7 +145,7 @@ class Exchanges:
         key_was_right = peers_key is not None and peers_key == tried_key
         if stream.message is None or not untried or key_was_right:
             return []
-        untried.sort(key=lambda key: key != peers_key)
+        untried.sort(key=lambda key: key != peers_key)  # The peer's key comes first.
         return self._open_stream(stream.purpose, stream.peer, stream.message, stream.deadline, stream.reference, tuple(untried))
 
     def _reader(self, *, from_dialer: bool) -> streams.StreamReader:
@@ -210,7 +210,7 @@ class Exchanges:
         retry = self._try_next_key(stream) if isinstance(message, ErrorReply) else []
         if retry:
             return [CloseStream(stream.number), *retry]
-        return [CloseStream(stream.number), *self._conclude(stream, message, now)]
+        return [CloseStream(stream.number), *self._handle_reply(stream, message, now)]
 
     def _one_table_at_a_time(self, stream: Stream) -> list[Effect]:
         """Reject a second concurrent push/pull from the same member."""
@@ -267,7 +267,7 @@ class Exchanges:
             case _:
                 return [close]
 
-    def _conclude(self, stream: Stream, message: Message, now: float) -> list[Effect]:
+    def _handle_reply(self, stream: Stream, message: Message, now: float) -> list[Effect]:
         self._keying.heard(self._members.at(stream.peer), stream.reader.key, now)
         if stream.purpose is Purpose.PING:
             if isinstance(message, Ack) and message.sequence == stream.reference:
@@ -285,25 +285,26 @@ class Exchanges:
         return [_refused(stream, problem)] if problem else merged
 
     def _merge(self, stream: Stream, received: PushPull, now: float) -> tuple[str | None, list[Effect]]:
+        """Merge a peer's member table. Return why it was rejected, or None, and the effects."""
         problem = push_pull.disagreement(push_pull.table(self._members), received.states)
         if not problem and received.join:
             problem = self._members.objection_to_join(push_pull.joining(received))
         if problem:
             return problem, []
         if self._keying.several:
-            teller = self._teller(stream)
-            rows = tuple(row for row in received.states if not self._doubted(row, teller, stream.reader.key, now))
+            sender = self._sender_of(stream)
+            rows = tuple(row for row in received.states if not self._doubted(row, sender, stream.reader.key, now))
             received = replace(received, states=rows)
         merged = push_pull.merge(self._members, received, self._config.port_of, now)
         if self._keying.several:
-            teller = self._teller(stream)  # Again, because the merge may have added it.
-            if teller is not None and teller.key is None:
-                self._keying.heard(teller, stream.reader.key, now)
+            sender = self._sender_of(stream)  # Again, because the merge may have added it.
+            if sender is not None and sender.key is None:
+                self._keying.heard(sender, stream.reader.key, now)
         if received.user_state:
             merged.append(Notify(UserStateReceived(stream.peer, received.user_state, received.join)))
         return None, merged
 
-    def _teller(self, stream: Stream) -> Record | None:
+    def _sender_of(self, stream: Stream) -> Record | None:
         """Return the member at the other end. For an incoming stream, prefer a member at its address whose key is unknown."""
         dialled = self._members.at(stream.peer)
         if dialled is not None:
@@ -312,14 +313,14 @@ class Exchanges:
         candidates = [record for record in at_address if record is not self._members.own]
         return min(candidates, key=lambda record: record.key is not None, default=None)
 
-    def _doubted(self, row: NodeState, teller: Record | None, key: bytes | None, now: float) -> bool:
-        """Return whether a row reports a member dead or suspect that the sender may share no key with."""
+    def _doubted(self, row: NodeState, sender: Record | None, key: bytes | None, now: float) -> bool:
+        """Return whether a row accuses a member with which the sender may share no key. If so, pass the accusation on."""
         accused = self._members.get(row.name)
         if row.state not in {State.DEAD, State.SUSPECT} or accused is None or accused.state in GONE:
             return False
-        if not self._keying.may_share_no_key(teller, accused, now, key):
+        if not self._keying.may_share_no_key(sender, accused, now, key):
             return False
-        self._keying.pass_on(accused, teller, row.incarnation, now)
+        self._keying.pass_on(accused, sender, row.incarnation, now)
         return True
 
     def _unreadable(self, stream: Stream, problem: WireError) -> list[Effect]:

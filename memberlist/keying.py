@@ -5,7 +5,7 @@ After a missed ping it gets every key, because it may have been replaced by anot
 
 Two members without a common key cannot ack each other's pings, so each accuses the other. Such accusations are not believed.
 They are forwarded to the accused, so that it can refute, and a missed refutation is forwarded to the accuser. Members whose
-marker says that they accept all keys are believed. Without per_member, the primary key is always used.
+metadata (marker.py) says that they accept all keys are believed. Without per_member, the primary key is always used.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _IN_USE_S: Final = 60.0
 """A key counts as in use for this long after it was last seen."""
 _PASS_ON_GAP_S: Final = 0.1
 """The minimum interval between forwarded messages for one pair of members."""
-_THE_FIRST: Final = (None,)
+_PRIMARY_KEY_ONLY: Final = (None,)
 
 
 class Keying:
@@ -33,7 +33,7 @@ class Keying:
         self._keyring = keyring if has_key_per_member else None
         self._members = members
         self._heard_at: dict[bytes, float] = {}
-        self._passed_on: dict[tuple[str, str], float] = {}
+        self._passed_on: dict[tuple[str, str], float] = {}  # When a message was last forwarded, by accused and accuser.
 
     @property
     def several(self) -> bool:
@@ -53,7 +53,7 @@ class Keying:
     def to(self, endpoint: Endpoint, now: float) -> tuple[bytes | None, ...]:
         """Return the keys to send a datagram with, one copy each; None means the primary key."""
         if self._keyring is None:
-            return _THE_FIRST
+            return _PRIMARY_KEY_ONLY
         record = self._members.at(endpoint)
         keys = self._keyring.keys
         if record is not None and record.missed:
@@ -67,7 +67,7 @@ class Keying:
     def in_turn(self, endpoint: Endpoint, now: float) -> tuple[bytes | None, ...]:
         """Return all keys in the order in which a stream to this endpoint tries them."""
         if self._keyring is None:
-            return _THE_FIRST
+            return _PRIMARY_KEY_ONLY
         record = self._members.at(endpoint)
         last_used = None if record is None else record.key
         known = (last_used,) if last_used in self._keyring.keys else ()

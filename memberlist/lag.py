@@ -7,7 +7,7 @@ A stall is the time from when a timer was due until it ran. There are two kinds:
     usual    It follows a similar one, so the process is short of CPU. A repeated probe would only meet the next stall. The
              answers wait in the sockets, which the agent reads before it judges, so nothing is repeated or suspended.
 
-This limits the doubt: in a series of stalls, each sudden one must be more than twice as long as those before it.
+In a series of stalls, one is sudden only if it is more than twice as long as each before it. So repeats cannot go on forever.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections import deque
 from typing import Final, NamedTuple
 
 _REMEMBERED_S: Final = 30.0
-_REMEMBERED: Final = 256
+_REMEMBERED_STALLS: Final = 256
 _SERIES_GAP_S: Final = 5.0
 """For how long after a stall a similar one is usual."""
 _STARVED_STALLS: Final = 10
@@ -35,7 +35,7 @@ class LagGuard:
 
     def __init__(self) -> None:
         self._latest: float | None = None
-        self._stalls: deque[_Stall] = deque(maxlen=_REMEMBERED)
+        self._stalls: deque[_Stall] = deque(maxlen=_REMEMBERED_STALLS)
         self.judging_from = 0.0
         self.longest_s = 0.0
         self.usual_s = 0.0

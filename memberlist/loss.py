@@ -50,12 +50,12 @@ class LossMeter:
         elapsed_s = now - self._since
         if self.lossy:
             share = self.share(CLEAN_OVER_S)
-            changed = elapsed_s >= CLEAN_OVER_S and share is not None and share < CLEAN_BELOW
+            verdict_flips = elapsed_s >= CLEAN_OVER_S and share is not None and share < CLEAN_BELOW
         elif elapsed_s >= LOSSY_OVER_S:
-            changed = self._exceeds(LOSSY_OVER_S) or self._exceeds(LONG_S)
+            verdict_flips = self._exceeds(LOSSY_OVER_S) or self._exceeds(LONG_S)
         else:
-            changed = False
-        if changed:
+            verdict_flips = False
+        if verdict_flips:
             self.lossy = not self.lossy
             self._seconds.clear()
             self._since = now

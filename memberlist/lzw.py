@@ -23,10 +23,10 @@ def compress(data: bytes) -> bytes:
     bits = _CLEAR
     width = _LITERAL_BITS + 1
     bit_count = width
-    highest = _END
-    limit = 1 << width
-    table: dict[tuple[int, int], int] = {}
-    prefix = -1
+    last_code = _END
+    widen_at = 1 << width
+    table: dict[tuple[int, int], int] = {}  # The code of each string, by the code of its prefix and its last byte.
+    prefix = -1  # The code of the longest match so far; -1 before the first byte.
     for byte in data:
         if prefix < 0:
             prefix = byte
@@ -37,19 +37,19 @@ def compress(data: bytes) -> bytes:
             continue
         bits |= prefix << bit_count
         bit_count += width
-        highest += 1
-        if highest == limit:
+        last_code += 1
+        if last_code == widen_at:
             width += 1
-            limit <<= 1
-        if highest == _CODES_MAX - 1:  # The table is full: send a clear code and start a new one.
+            widen_at <<= 1
+        if last_code == _CODES_MAX - 1:  # The table is full: send a clear code and start a new one.
             bits |= _CLEAR << bit_count
             bit_count += width
             width = _LITERAL_BITS + 1
-            highest = _END
-            limit = 1 << width
+            last_code = _END
+            widen_at = 1 << width
             table.clear()
         else:
-            table[prefix, byte] = highest
+            table[prefix, byte] = last_code
         prefix = byte
         whole_bytes, bit_count = divmod(bit_count, 8)
         whole_bits = 8 * whole_bytes
@@ -59,10 +59,10 @@ def compress(data: bytes) -> bytes:
     if prefix >= 0:
         bits |= prefix << bit_count
         bit_count += width
-        highest += 1
-        if highest == limit:
+        last_code += 1
+        if last_code == widen_at:
             width += 1
-        if highest == _CODES_MAX - 1:
+        if last_code == _CODES_MAX - 1:
             bits |= _CLEAR << bit_count
             bit_count += width
             width = _LITERAL_BITS + 1

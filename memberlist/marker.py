@@ -15,7 +15,7 @@ from memberlist.extensions import PROFILE_NAMES
 _START: Final = b"mlpy1 "
 _END: Final = b";"
 _ANY_KEY: Final = b"any key;"
-_ONE_KEY: Final = b"one key;"  # Only needed where the application's own metadata could be mistaken for one of the two.
+_ONE_KEY: Final = b"one key;"  # An escape, written only if the application's metadata begins with _ANY_KEY or _ONE_KEY.
 ASKS_PATIENCE: Final = "waiting"
 MARK_MAX: Final = len(_START) + max(map(len, PROFILE_NAMES)) + len(_END)
 

@@ -290,7 +290,7 @@ class Members:
         """Broadcast that this member is leaving. Idempotent."""
         if self.leaving:
             return
-        self._meta_is_held = False  # It would revive this member.
+        self._meta_is_held = False  # Releasing it later would gossip that this member is alive.
         own = self.own
         own.state = State.LEFT
         own.since = now

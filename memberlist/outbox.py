@@ -54,11 +54,11 @@ class Outbox:
         self._envelope = envelope
         self._nonces = nonces
         self._room = room_for_gossip(config, envelope)
-        self._mult = config.retransmit_mult
+        self._retransmit_mult = config.retransmit_mult
 
     def broadcast(self, payload: bytes) -> None:
         """Queue a user message for gossip; beyond 256, drop the most often transmitted one."""
-        self._messages_queued += 1
+        self._messages_queued += 1  # It gives each message its own name, so that none replaces another in the queue.
         self._messages.enqueue(str(self._messages_queued), wire.encode(UserMessage(payload)))
         self._messages.prune(_MESSAGES_MAX)
 
@@ -88,22 +88,22 @@ class Outbox:
         """Return the datagrams for a Transmit. For a reply, `key` is that of the request."""
         parts = [wire.encode(message) for message in transmit.messages]
         if transmit.piggyback:
-            parts += self._statements(self._room - _size_of(parts))
+            parts += self._take_broadcasts(self._room - _size_of(parts))
         keys = self._keying.to(transmit.to, now) if key is None else (key,)
         return self._sealed(transmit.to, parts, keys, checksum=transmit.checksum)
 
     def gossip(self, to: Endpoint, now: float, *, checksum: bool) -> list[SendPacket]:
         """Return a datagram of queued broadcasts, if there are any."""
-        parts = self._statements(self._room)
+        parts = self._take_broadcasts(self._room)
         if not parts:
             return []
         return self._sealed(to, parts, self._keying.to(to, now), checksum=checksum)
 
-    def _statements(self, room: int) -> list[bytes]:
+    def _take_broadcasts(self, room: int) -> list[bytes]:
         """Return broadcasts that fit into `room` bytes: membership updates first, then user messages."""
         if not self.has_gossip():
             return []
-        limit = transmit_limit(self._mult, len(self._members))
+        limit = transmit_limit(self._retransmit_mult, len(self._members))
         updates = self._queue.take(part_overhead=PART_OVERHEAD, limit=room, transmits_max=limit)
         room -= _size_of(updates)
         count = _PARTS_MAX - len(updates)

@@ -96,7 +96,7 @@ def open_packet(data: bytes, envelope: Envelope) -> Opened:
     messages: list[bytes] = []
     problems: list[WireError] = []
     budget = EXPANDED_MAX
-    waiting = [(remove_crc(data), 0)]
+    waiting = [(remove_crc(data), 0)]  # A stack of parts, each with its nesting depth.
     while waiting:  # Depth first, so that messages come out in the order in which they were packed.
         part, depth = waiting.pop()
         try:

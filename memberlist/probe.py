@@ -64,7 +64,7 @@ _TIMEOUT_SHARE_MAX: Final = 0.45
 _VOIDED_MAX: Final = 3
 """How many times in a row a round may be voided. The next one counts."""
 _STARVED_ROUND_S: Final = 0.68
-"""Up to this length, that of the `patient` profile, a round grows while this process is short of CPU."""
+"""While this process is short of CPU, a round may grow to this length, which is that of the `patient` profile."""
 _RUMOUR_PROBERS: Final = 5
 """How many members probe a new suspect on average, at any cluster size."""
 REST_AFTER_S: Final = 5.0
@@ -397,6 +397,7 @@ class Prober:
     def _next_target(self, now: float) -> Record | None:
         """Return the target of the next regular round: the successor, or the next in the rotation."""
         self._turns += 1
+        # Rounds are rare while we rest, or are short of CPU. The successor then gets them all.
         rounds_are_rare = self._is_resting(now) or self._lag.usual_s > self._config.probe_timeout_s
         is_successors_turn = self._turns % 2 == 1 or rounds_are_rare
         if self._config.extensions.successor_turns and is_successors_turn:

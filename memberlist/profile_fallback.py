@@ -15,12 +15,12 @@ PATIENT: Final = "patient"
 
 
 def in_effect(configured: str, *, foreign: str, lossy: bool, backing_off: bool = False, patience: str = "") -> tuple[str, str]:
-    """Return the active profile and the reason for it.
+    """Return the active profile and the reason for it. Only profiles faster than `balanced` are ever replaced.
 
     foreign: the name of a living member without our marker, or "".
-    lossy: the verdict of loss.py; it only affects profiles faster than `balanced`.
-    backing_off: a death has proved false (safeguards.py); likewise.
-    patience: why a member wants patience, or ""; likewise.
+    lossy: whether too many pings get lost (loss.py).
+    backing_off: whether a member was recently silent or slow, but not dead (safeguards.py).
+    patience: why a member asks for slow timings, or "".
     """
     if patience and _is_fast(configured):
         return PATIENT, patience

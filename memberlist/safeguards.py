@@ -11,9 +11,9 @@
     a dead member is back within FALSE_WITHIN_S           back off: no profile faster than `patient` for BACK_OFF_S
     a round trip takes longer than a suspicion            likewise, and ask the others for patience: only the checkers notice
 
-The leaders are the first two unsuspected members by name, and the checkers are they and the first accuser. All other members
-await their verdict, and stop probing once there are enough accusers, so a silent host gets the same traffic in a cluster of any
-size.
+The *leaders* are the first two unsuspected members by name. The *checkers* are the leaders and the first accuser. To *tell* a
+member is to send it the accusation, so that it can refute. All other members await the checkers' verdict, and stop probing once
+there are enough accusers, so a silent host gets the same traffic in a cluster of any size.
 
 Config.safeguards enables them. They send only messages that hashicorp/memberlist understands.
 """
@@ -43,7 +43,7 @@ _RETURN_LIMIT_S: Final = 10.0  # After a switch reboot, other members' ports may
 _REPEAT_S: Final = 0.1
 _ANSWERED_REPEATS: Final = 5  # A host that answers is checked only every fifth time.
 _FIRST_AFTER_S: Final = 0.05  # Most suspicions are refuted sooner.
-_CHECK_TIMEOUT_S: Final = 0.9  # A repeated SYN would look like a slow link.
+_CHECK_TIMEOUT_S: Final = 0.9  # Before TCP repeats its SYN, after 1 s: a late answer would look like a slow link.
 
 
 class Safeguards:
@@ -57,12 +57,12 @@ class Safeguards:
         self.heard_at = -math.inf
         self.backing_off_until: float | None = None
         self.found_slow_link = False
-        self._verdicts_from = -math.inf
+        self._verdicts_from = -math.inf  # After we were cut off, the suspects have until then to refute.
         self._died_at: dict[str, float] = {}
         self._checked: set[str] = set()  # the suspects that this member checks and tells
         self._leads = False
         self._repeat_at: float | None = None
-        self._checks: dict[int, tuple[Suspicion, float]] = {}
+        self._checks: dict[int, tuple[Suspicion, float]] = {}  # Each running check's suspicion and start, by its number.
         self._last_check = 0  # Negative, because suspicion_resolver.py uses the positive numbers.
 
     def retune(self, config: Config) -> None:
@@ -74,10 +74,7 @@ class Safeguards:
         return suspicion_min_s(self._config, len(self._members))
 
     def _waited_s(self, since: float, now: float) -> float:
-        """Return how much of a wait the network must explain.
-
-        Lack of CPU may cause one stall here, and one at the other end.
-        """
+        """Return the time waited, less what lack of CPU may explain: one stall here, and one at the other end."""
         return now - since - 2 * self._lag.usual_s
 
     def heard(self, sender: Record, now: float) -> bool:
@@ -87,6 +84,7 @@ class Safeguards:
         return self._end_silence(now)
 
     def _end_silence(self, now: float) -> bool:
+        """Record that a member was heard. If the silence before suggests that we were cut off, delay verdicts; return True."""
         last_heard_at = self.heard_at
         self.heard_at = now
         suspicions = [record.suspicion for record in self._members.suspects() if record.suspicion is not None]
@@ -123,7 +121,7 @@ class Safeguards:
         return bool(self._died_at or self._members.suspects()) and self.hears_nobody(now)
 
     def doubts(self, verdict: Dead, now: float) -> bool:
-        """Return whether a death needs this member's own verdict: its sender may just have been cut off."""
+        """Return whether to distrust a dead message until this member has checked: its accuser may have been cut off."""
         record = self._members.get(verdict.node)
         if record is None or record is self._members.own or verdict.accuser == verdict.node:
             return False
@@ -135,8 +133,8 @@ class Safeguards:
         if is_held or is_too_recent:
             return True
         accuser = self._members.get(verdict.accuser)
-        was_present = accuser is not None and accuser.state is State.ALIVE and accuser.since <= suspicion.since
-        return not (was_present or record.name in self._checked)
+        accuser_was_present = accuser is not None and accuser.state is State.ALIVE and accuser.since <= suspicion.since
+        return not (accuser_was_present or record.name in self._checked)
 
     def dispute(self, name: str, now: float) -> None:
         """Check a suspect from here, because a verdict on it was doubted."""
@@ -146,7 +144,10 @@ class Safeguards:
             self._assign_checks(now)
 
     def _is_checker(self, suspicion: Suspicion) -> bool:
-        """Other implementations check no host, so beside them every member does, as in a cluster that has no more members."""
+        """Return whether this member checks a suspect's host.
+
+        All members do in a small cluster, and beside other implementations, because those check no host.
+        """
         is_first_accuser = suspicion.accuser == self._config.name
         few_members = self._members.living() <= CHECKERS + 1
         all_must_check = few_members or bool(self._members.foreign())
@@ -163,7 +164,7 @@ class Safeguards:
             self._checked.add(record.name)
             was_delegated = now < suspicion.delegated_until
             has_timed_out = now > suspicion.since + self._timeout_s
-            if was_delegated and has_timed_out:  # Its own check must come first.
+            if was_delegated and has_timed_out:  # Delay the verdict until our own check has had its chance.
                 suspicion.hold(now + 3 * _REPEAT_S, limit_s=math.inf)
             suspicion.delegated_until = -math.inf
 
@@ -239,7 +240,7 @@ class Safeguards:
         return checks
 
     def _show_presence(self) -> None:
-        """In a small cluster, the others may hear only this member, and would take its stalls for an outage of their own."""
+        """Send each member of a small cluster a packet. It may hear only us, and would take our stalls for its own outage."""
         if self._members.living() > CHECKERS + 1:
             return
         for record in self._members:

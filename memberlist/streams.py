@@ -111,7 +111,7 @@ class StreamReader:
     def _read_body(self, body: _BodyReader) -> Message | None:
         compressed = body.compressed()
         if compressed is not None:
-            return self._read_last(self._decompressed(compressed))
+            return self._read_innermost(self._decompressed(compressed))
         self.owes_error = False
         return body.message()
 
@@ -119,9 +119,9 @@ class StreamReader:
         """Read a complete message. It may contain one compressed message."""
         if data[0] == Type.COMPRESS:
             data = self._decompressed(wire.decode_compressed(data[1:]))
-        return self._read_last(data)
+        return self._read_innermost(data)
 
-    def _read_last(self, data: bytes) -> Message:
+    def _read_innermost(self, data: bytes) -> Message:
         """Read the message after every layer is removed."""
         body = self._body_reader(data)
         self.owes_error = False
@@ -148,8 +148,8 @@ class _BodyReader:
         self._body = wire.Body(data[1:], bytes_max=bytes_max)
         self._bytes_max = bytes_max
         self._nodes_max = nodes_max
-        self._header: tuple[int, int, bool] | None = None
-        self._length: int | None = None
+        self._header: tuple[int, int, bool] | None = None  # Of a push/pull: rows, bytes of user state, and the join flag.
+        self._length: int | None = None  # Of a user message.
         self._states: list[NodeState] = []
 
     def feed(self, data: bytes) -> None:

@@ -11,8 +11,8 @@ Without kernel_check the timeout alone decides, as in SWIM. With it, a TCP conne
     DECIDED     checks are off, or the host has refused a          the same; after a refusal at once, unless safeguards.py
                 connection and a second accuser agrees             waits for a restart
 
-A check that got no answer during a sudden stall of this process (lag.py) is repeated. No stage lasts beyond both the timeout
-and SLOW_LIMIT_S (5 s).
+A check that got no answer during a sudden stall of this process (lag.py) is repeated. Whatever the stage, the suspect is
+declared dead once both its timeout and SLOW_LIMIT_S (5 s) are over.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class SuspicionResolver:
         if not suspicion.first_hand:
             due = suspicion.deadline + second_hand_delay_s(self._config)
         elif _is_known_gone(suspicion) and not self._config.safeguards:
-            due = suspicion.since
+            due = suspicion.since  # At once.
         else:
             due = suspicion.deadline
         return max(due, self._lag.judging_from)

@@ -33,14 +33,14 @@ from memberlist.effects import (
 
 _DATAGRAM_MAX: Final = 65536
 _DATAGRAMS_PER_TURN: Final = 64  # Then yield to other callbacks.
-_TURNS_BEFORE_JUDGING: Final = 16
+_READ_WAITING_TURNS: Final = 16
 _CHUNK: Final = 65536
 _RECEIVE_BUFFER: Final = 2 * 1024 * 1024
 _BIND_TRIES: Final = 10
-_BACKLOG: Final = 1024  # The kernel must keep accepting kernel checks while the process is stopped.
+_BACKLOG: Final = 1024  # The kernel must keep accepting other members' liveness checks while this process is stopped.
 _FLUSH_S: Final = 5.0  # How long a peer that reads nothing can keep a closing stream open.
 _ACCEPT_PAUSE_S: Final = 0.1  # Without free file descriptors, accept would fail in a busy loop.
-_CLOSED: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_OUT_OF_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _FAILURES: Final = {
     errno.ECONNREFUSED: Failure.REFUSED,
     errno.EHOSTUNREACH: Failure.UNREACHABLE,
@@ -173,7 +173,7 @@ class Transport:
         for stream in list(self._streams.values()):
             self._drop(stream)
         for check in list(self._checks.values()):
-            self._let_go(check)
+            self._close_check(check)
         for sock in (self._packets, self._listener):
             if sock is not None:
                 self._loop.remove_reader(sock)
@@ -203,7 +203,7 @@ class Transport:
             is_open = check.number in self._checks  # A report may close the transport.
             if is_open and check.connecting and _connect_has_ended(check.sock):
                 self._connected(check)
-        for _ in range(_TURNS_BEFORE_JUDGING):
+        for _ in range(_READ_WAITING_TURNS):
             if not self._read_packets():
                 return
 
@@ -244,7 +244,7 @@ class Transport:
             check.timer = self._loop.call_later(0, self._answered, check, _liveness(code))
 
     def _timed_out(self, check: _Check) -> None:
-        """After a stall, the event loop may run the timer before it looks at the socket."""
+        """End a check at its timeout. Look at the socket first: after a stall, the event loop may not have done so yet."""
         if _connect_has_ended(check.sock):
             self._connected(check)
         else:
@@ -255,10 +255,10 @@ class Transport:
         self._answered(check, _liveness(code))
 
     def _answered(self, check: _Check, outcome: Liveness) -> None:
-        self._let_go(check)
+        self._close_check(check)
         self._report(LivenessChecked(check.number, outcome))
 
-    def _let_go(self, check: _Check) -> None:
+    def _close_check(self, check: _Check) -> None:
         if check.timer is not None:
             check.timer.cancel()
         self._checks.pop(check.number, None)
@@ -282,7 +282,7 @@ class Transport:
         except OSError as fault:
             code = fault.errno or errno.EIO
         if code in {0, errno.EINPROGRESS}:
-            self._loop.add_writer(sock, self._write_on, stream)
+            self._loop.add_writer(sock, self._on_writable, stream)
         else:
             self._end(stream, _FAILURES.get(code, Failure.BROKEN))
 
@@ -303,7 +303,7 @@ class Transport:
             return
         stream.outgoing += data
         if not stream.connecting:
-            self._loop.add_writer(stream.sock, self._write_on, stream)
+            self._loop.add_writer(stream.sock, self._on_writable, stream)
 
     def close_stream(self, number: int) -> None:
         """Close a stream once everything is sent; report nothing more about it."""
@@ -322,7 +322,7 @@ class Transport:
         try:
             sock, source = self._listener.accept()
         except OSError as fault:
-            if fault.errno in _CLOSED:
+            if fault.errno in _OUT_OF_RESOURCES:
                 self._loop.remove_reader(self._listener)
                 self._accept_pause = self._loop.call_later(_ACCEPT_PAUSE_S, self._accept_again)
             return
@@ -330,14 +330,14 @@ class Transport:
         self._last_accepted += 1
         stream = _Stream(self._last_accepted, sock, connecting=False)
         self._streams[stream.number] = stream
-        self._loop.add_reader(sock, self._read_on, stream)
+        self._loop.add_reader(sock, self._on_readable, stream)
         self._report(StreamAccepted(stream.number, Endpoint.of(source[0], source[1])))
 
     def _accept_again(self) -> None:
         if self._listener is not None:
             self._loop.add_reader(self._listener, self._accept)
 
-    def _read_on(self, stream: _Stream) -> None:
+    def _on_readable(self, stream: _Stream) -> None:
         try:
             data = stream.sock.recv(_CHUNK)
         except (BlockingIOError, InterruptedError):
@@ -350,16 +350,16 @@ class Transport:
         else:
             self._end(stream, None)
 
-    def _write_on(self, stream: _Stream) -> None:
+    def _on_writable(self, stream: _Stream) -> None:
         if stream.connecting:
             code = stream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             if code:
                 self._end(stream, _FAILURES.get(code, Failure.BROKEN))
                 return
             stream.connecting = False
-            self._loop.add_reader(stream.sock, self._read_on, stream)
+            self._loop.add_reader(stream.sock, self._on_readable, stream)
             self._report(StreamConnected(stream.number))
-            if stream.number not in self._streams:
+            if stream.number not in self._streams:  # The report has closed it.
                 return
         try:
             sent = stream.sock.send(stream.outgoing)

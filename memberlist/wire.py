@@ -128,7 +128,7 @@ TYPE_OF: Final[dict[type, Type]] = {
     ErrorReply: Type.ERROR,
 }
 _CLASS_OF: Final[dict[int, type]] = {number: message for message, number in TYPE_OF.items()}
-_BY_KEY: Final = {message: tuple(sorted(fields, key=attrgetter("key"))) for message, fields in FIELDS.items()}
+_FIELDS_IN_WIRE_ORDER: Final = {message: tuple(sorted(fields, key=attrgetter("key"))) for message, fields in FIELDS.items()}
 
 _PUSH_PULL_HEADER: Final = (
     Field(b"Nodes", "nodes", Kind.SIGNED),
@@ -155,7 +155,7 @@ def encode(message: Message) -> bytes:
 def encode_body(message: object) -> bytes:
     """Return the map of a message or NodeState. Empty bytes are written as nil, as Go does for an absent slice."""
     fields = {}
-    for entry in _BY_KEY[type(message)]:
+    for entry in _FIELDS_IN_WIRE_ORDER[type(message)]:
         value = getattr(message, entry.attribute)
         if value or not entry.omitted_when_zero:
             fields[entry.key] = None if value == b"" else value
@@ -192,10 +192,10 @@ def decode(data: bytes) -> Message:
         raise DecodeError("empty message")
     if data[0] == Type.USER:
         return UserMessage(bytes(data[1:]))
-    message = _CLASS_OF.get(data[0])
-    if message is None or message is ErrorReply:
+    message_class = _CLASS_OF.get(data[0])
+    if message_class is None or message_class is ErrorReply:
         raise UnsupportedError(f"message type {data[0]} is not accepted in a packet")
-    decoded: Message = Body(bytes(data[1:])).read(message)
+    decoded: Message = Body(bytes(data[1:])).read(message_class)
     return decoded
 
 

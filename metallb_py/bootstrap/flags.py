@@ -271,7 +271,7 @@ def _help_line(flag: Flag) -> str:
 
 @contextmanager
 def exit_on_error(program: str, table: Sequence[Flag], operands: str = "") -> Iterator[None]:
-    """Exit with status 0 after printing --help or --version, and with status 1 after printing a FlagError."""
+    """Print --help or --version and exit with 0, or print a FlagError and exit with 1. `operands` extends the usage line."""
     try:
         yield
     except VersionRequested:

@@ -12,7 +12,7 @@ _PIECE_MAX: Final = 1 << 16
 
 
 class Response(NamedTuple):
-    """A response."""
+    """An HTTP status code, and what was kept of the body."""
 
     status: int
     body: bytes
@@ -53,7 +53,7 @@ class _Body:
             raise ValueError(f"the body is longer than {BODY_MAX} bytes")
 
     def _add_lines(self, piece: bytes) -> None:
-        """The last line stays until it is complete."""
+        """Append the lines that have the prefix. An unfinished last line is kept too, and judged once it is complete."""
         finished, newline, unfinished = self.content.rpartition(b"\n")
         *lines, rest = (unfinished + piece).split(b"\n")
         wanted = [line for line in lines if line.startswith(self._line_prefix)]

@@ -28,7 +28,7 @@ class Timer:
         self.at = at
 
     def no_later_than(self, at: float | None) -> None:
-        """Keep an earlier time. That is cheaper on a busy path, and the callback sets the timer again."""
+        """Set the time, unless an earlier one is set. That is cheaper than set(), but the callback must set the timer again."""
         if at is None:
             return
         if self.at is None or at < self.at:

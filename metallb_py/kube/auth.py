@@ -131,7 +131,7 @@ class Credentials:
             return self.access != old
 
     async def _replace(self) -> None:
-        stamps = _stamps(self.access.files)
+        stamps = _stamps(self.access.files)  # Before the read, so that a change during it causes another reload.
         try:
             access = await self._read_async() if self._read_async is not None else self._read()
         except CredentialsError as error:

@@ -72,7 +72,7 @@ class StateWriter:
         self._namespace = namespace
         self._pod = OwnPod(client, namespace, pod_name, log)
         self._worker: Worker[str] = Worker(client, self._sync, LIMITS, log=log, failure_event="configuration_state_not_written")
-        self._wanted: str | None = None
+        self._wanted_summary: str | None = None
         self._annotations: Mapping[str, str | None] = {}
         self._wake = asyncio.Event()
         self._store: Store[objects.RawObject] = Store()
@@ -94,8 +94,8 @@ class StateWriter:
     def report(self, problems: Iterable[Problem]) -> None:
         """Make the object show these problems from now on."""
         wanted = error_summary(problems)
-        if wanted != self._wanted:
-            self._wanted = wanted
+        if wanted != self._wanted_summary:
+            self._wanted_summary = wanted
             self._wake.set()
 
     def annotate(self, annotations: Mapping[str, str | None]) -> None:
@@ -121,12 +121,12 @@ class StateWriter:
             while True:
                 await self._wake.wait()
                 self._wake.clear()
-                if self._wanted is not None and self._store.synced:
+                if self._wanted_summary is not None and self._store.synced:
                     self._worker.request(self._component.name)
 
     async def _sync(self, _: str) -> None:
         """Create or update the object as needed."""
-        wanted = self._wanted
+        wanted = self._wanted_summary
         assert wanted is not None, "run() requests no write before the first report"
         seen = self._store.get(ObjectKey(f"{self._namespace}/{self._component.name}"))
         if seen is None:

@@ -132,7 +132,8 @@ def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
 class ListReader(Generic[T]):
     """Decodes an unpaginated list while it arrives, so that the document is never in memory as a whole.
 
-    It cuts where an item seems to begin. If that was inside an item, the part before is no JSON, and it waits for more.
+    It cuts the buffer where an item seems to begin, and decodes what lies before. If that is no JSON, the cut was inside an
+    item, and it waits for more bytes.
     """
 
     def __init__(self, resource: Resource[T]) -> None:
@@ -150,12 +151,12 @@ class ListReader(Generic[T]):
             return
         self._cut_at = 2 * len(pending)  # If this cut fails, wait for twice as much, which keeps the effort linear.
         start = pending.find(_ITEMS) + len(_ITEMS)
-        has_items = start >= len(_ITEMS)
+        has_items = start >= len(_ITEMS)  # Otherwise find() has returned -1.
         cut = max(pending.rfind(beginning) for beginning in _NEXT_ITEM)
         if has_items and start < cut:
             with suppress(Malformed):
                 self._decode(bytes(pending[:cut]) + b"]}")
-                del pending[start : cut + 1]
+                del pending[start : cut + 1]  # The list's header stays, for the next batch.
                 self._cut_at = BATCH_BYTES
 
     def end(self) -> Listing[T]:

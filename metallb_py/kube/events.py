@@ -112,7 +112,7 @@ class Correlator:
         return self._waiting + len(self._in_flight)
 
     def add(self, occurrence: Occurrence, *, at: float, now: float, resource_version: str = "") -> None:
-        """Queue an occurrence, unless its object is muted."""
+        """Queue an occurrence, unless its object has exceeded its rate limit."""
         if not self._take_token(occurrence, now):
             return
         queued = self._queue.setdefault(occurrence.subject, OrderedDict())

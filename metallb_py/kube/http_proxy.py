@@ -24,13 +24,13 @@ def proxy_for(server: str, environment: Mapping[str, str]) -> tuple[str, str]:
     exceptions = environment.get("NO_PROXY") or environment.get("no_proxy", "")
     host = parts.hostname or ""
     port = parts.port or _PORTS.get(parts.scheme, 0)
-    if not proxy or _direct(host, port, exceptions):
+    if not proxy or _bypasses_proxy(host, port, exceptions):
         return "", ""
     url = proxy if "://" in proxy else f"http://{proxy}"
     return name, url
 
 
-def _direct(host: str, port: int, exceptions: str) -> bool:
+def _bypasses_proxy(host: str, port: int, exceptions: str) -> bool:
     address = _address(host)
     is_loopback = address is not None and address.is_loopback
     if host == "localhost" or is_loopback:

@@ -9,10 +9,10 @@ from math import inf
 from typing import Final
 
 SHORTEST_S: Final = 15.0
-"""A watch that is cut after a shorter silence has failed."""
+"""A cut after a shorter silence counts as a failure, and not as an idle timeout."""
 TOLERANCE_S: Final = 2.0
 """Two cuts show a limit if their silences differ by no more than this. A single cut may be a server's crash."""
-WATCH_SHARE: Final = 0.85
+WATCH_SHARE: Final = 0.85  # A watch may last this fraction of the idle timeout.
 REMEMBER_S: Final = 3600.0
 
 

@@ -137,8 +137,8 @@ class Reflector(Generic[T]):
         self._check_version_at = 0.0
         self._phase = _Phase.WAITING
         self._restart = _Restart.NONE
-        self._listing_since = 0.0
-        self._listed_since: float | None = None
+        self._list_began_at = 0.0
+        self._stored_list_began_at: float | None = None
         self._listed = asyncio.Event()
         self._uses_short_watches = False
         self._overdue_at = inf
@@ -146,7 +146,7 @@ class Reflector(Generic[T]):
         self._server_is_down = False
         """Whether the server has been unreachable, and has served no request since."""
         self._server_returned_at = -inf
-        self._watching: asyncio.Timeout | None = None
+        self._watching: asyncio.Timeout | None = None  # The running watch's timeout. Making it expire ends the watch.
         self._last_logged: tuple[Outcome, float] | None = None
 
     async def run(self) -> None:
@@ -162,7 +162,7 @@ class Reflector(Generic[T]):
     async def _list_and_watch(self) -> None:
         loop = asyncio.get_running_loop()
         step = Step.LIST
-        record = START
+        record = START  # What next_step() remembers of earlier failures.
         while True:
             started = loop.time()
             events_before = self.stats.events
@@ -183,7 +183,7 @@ class Reflector(Generic[T]):
                 retry_after_s = error.retry_after_s if isinstance(error, Unreachable) else None
                 self.stats.failures += 1
                 self.stats.last_error = error.message
-                self._check_version_at = 0.0
+                self._check_version_at = 0.0  # The failure may have been a restore of etcd.
             if outcome is Outcome.NO_SUCH_KIND and self._follows_crd and self._store.synced:
                 self._store.kind_removed = True
                 if self._store.replace((), self._safe_fingerprint):
@@ -192,7 +192,8 @@ class Reflector(Generic[T]):
             self._phase = _Phase.WAITING
             if outcome is Outcome.NO_CONNECTION:
                 self._server_is_down = True
-            if outcome not in {Outcome.BROKEN, Outcome.BUSY}:  # After a hang or a refusal, other clients may know more.
+            # After a hang or a refusal, the watch stays overdue, because the server may still be serving other clients.
+            if outcome not in {Outcome.BROKEN, Outcome.BUSY}:
                 self._overdue_at = inf
             if self._restart is _Restart.LIST and outcome is Outcome.ENDED:
                 step = Step.LIST
@@ -221,8 +222,8 @@ class Reflector(Generic[T]):
         Unlike a watch, a consistent list reflects all earlier writes, so a running watch is ended to get one.
         """
         assert self._consistent, "requires consistent=True"
-        while self._listed_since is None or self._listed_since < moment:
-            if self._phase is not _Phase.LISTING or self._listing_since < moment:
+        while self._stored_list_began_at is None or self._stored_list_began_at < moment:
+            if self._phase is not _Phase.LISTING or self._list_began_at < moment:
                 self._force_relist()
             self._listed.clear()
             await self._listed.wait()
@@ -239,9 +240,9 @@ class Reflector(Generic[T]):
             self._end_watch()
 
     def may_have_missed_changes(self, now: float) -> bool:
-        """Return whether the cache is stale, or a short watch is overdue, while other clients may be up to date.
+        """Return whether other clients may know more than this cache, because it is stale or a short watch is overdue.
 
-        While the API server is down or starting, they are not. One that starts may refuse or drop requests for seconds.
+        They do not while the API server is down, or is starting: it may then refuse or drop requests for seconds.
         """
         return not self._server_is_down and now >= min(self._overdue_at, self.freshness.stale_at)
 
@@ -256,7 +257,7 @@ class Reflector(Generic[T]):
             self.freshness.last_seen_at = self._server_returned_at  # The outage does not count against the next watch.
 
     def _postpone_overdue(self, until: float) -> None:
-        """Give a short watch until then, because the server has shown that it works. One that is overdue must end first."""
+        """Extend a short watch's deadline, because the server has shown that it works. An overdue watch stays overdue."""
         if self._uses_short_watches and asyncio.get_running_loop().time() < self._overdue_at:
             self._overdue_at = until
 
@@ -287,7 +288,7 @@ class Reflector(Generic[T]):
         self.stats.lists += 1
         started = asyncio.get_running_loop().time()
         self._phase = _Phase.LISTING
-        self._listing_since = started
+        self._list_began_at = started
         self._restart = _Restart.NONE
         was_stale = started >= self.freshness.stale_at
         listing = await list_for_reflector(
@@ -308,7 +309,7 @@ class Reflector(Generic[T]):
                 )
         self.freshness.last_seen_at = asyncio.get_running_loop().time()
         self._server_has_answered()
-        self._listed_since = started
+        self._stored_list_began_at = started
         self._listed.set()
 
     async def _watch(self) -> None:

@@ -162,9 +162,9 @@ class Candidate:
         self.rest = Rest.AWAKE
         self._record: LeaseRecord | None = None
         self._version: str | None = None
-        self._seen_at: float | None = None
+        self._seen_at: float | None = None  # When `_version` was first seen, on the `slow` clock.
         self._must_read = True
-        self._until: float | None = None
+        self._until: float | None = None  # When the leadership ends without a renewal, on the `fast` clock.
         self._permission = _Permission.PRESUMED
         self._forbidden_since = 0.0
         """When the permission last ceased to be PRESUMED."""

@@ -18,5 +18,5 @@ def inform(recorder: EventRecorder, node: NodeName, reason: str, note: str) -> N
 
 
 def _reference(node: NodeName) -> ObjectReference:
-    """The uid is the name, as in the kubelet's own Events."""
+    """Return the reference to a Node. Its name serves as the uid, as in the kubelet's own Events."""
     return ObjectReference(api_version="v1", kind="Node", name=node, uid=node)

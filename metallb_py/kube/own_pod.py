@@ -41,7 +41,7 @@ class OwnPod:
                 self._retry_at = now + RETRY_S
             except Forbidden as error:
                 if await lacks_permission(self._client, self._namespace, self._fetch):
-                    if not self._retry_at:
+                    if not self._retry_at:  # Warn only at the first failure.
                         remedy = "grant get on pods; until then, objects created by this Pod are not garbage collected"
                         self._log.warning("own_pod_unknown", pod=self._name, error=error.message, remedy=remedy)
                     self._retry_at = now + RETRY_S

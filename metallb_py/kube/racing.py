@@ -17,7 +17,7 @@ T = TypeVar("T")
 DELAY_S: Final = 0.1
 """The wait between the first attempts. Then it doubles with each, so a server that is only slow gets few of them."""
 FIRST_ATTEMPTS: Final = 4
-"""With one of three servers dead, one connection in 81 needs more. All are made even if a router or a proxy refuses at once."""
+"""How many attempts are made even if each is refused at once. With one of three servers dead, 1 connection in 81 needs more."""
 RACE_FOR_S: Final = 90.0
 """A dead server stays an endpoint for up to 25 s, and kube-proxy's own watch may hang for 45 s."""
 

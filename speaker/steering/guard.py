@@ -1,4 +1,4 @@
-"""Keeps the table of guard_rules.py loaded, and tells the other speakers that they may send checks and traces here."""
+"""Keeps the nftables table of guard_rules.py loaded, and tells the other speakers, which may then send test packets here."""
 
 from __future__ import annotations
 
@@ -38,19 +38,19 @@ class Guard:
         self._publish = publish
         self._inputs: tuple[object, ...] = ()
         self._rules: Ruleset | None = None
-        """What the table has apart from its `_ips`; None if that is unknown."""
+        """The loaded rules, without the sets' elements, which are the keys of `_ips`; None if the table must be reloaded."""
         self._ips: Mapping[IPAddress, object] = {}
         observer.listeners.append(lambda _: self.job.wake.set())
 
     async def _update(self) -> float | None:
         world = self._observer.world
-        if not world.cluster.nodes:  # Until the first snapshot, the previous speaker's rules are better.
+        if not world.cluster.nodes:  # Until the first snapshot, keep the previous speaker's rules.
             return None
         try:
             if not self._table.renew():
                 self._rules = None
             await self._update_rules(world)
-            await self._update_ips(world.sharers)
+            await self._update_ips(world.sharers)  # Its keys are the external IPs of all Services.
         except OSError:
             self._rules = None
             self._publish(NO_GUARD)

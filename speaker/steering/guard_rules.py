@@ -1,9 +1,9 @@
-"""The rules that keep a node from sending with another host's source IP, because of a packet that it has received. Pure.
+"""Renders the guard: rules that stop a received packet from making this node send with a source IP that is not its own. Pure.
 
     the packet                                       without these rules                       with them
     for an external IP, and no proxy translates it   is routed on with its sender's IP         is dropped
     a forwarding check                               is answered from the external IP          is answered from the node's IP
-    a trace                                          gets Time Exceeded from the external IP   gets no answer
+    a trace (a test packet with TTL 1)               gets Time Exceeded from the external IP   gets no answer
 
 A false drop is worse than a stray packet. So a client's packet is dropped only if a Service has its IP, and if it would go from
 an uplink back to an uplink. That spares the rest of a pool, what Pods and virtual machines send or get, and what a bridge only
@@ -52,7 +52,7 @@ def render(config: Config, links: Collection[Link], own: Collection[InterfaceAdd
     chains["test"] = [EXPIRED, f"tcp sport {trace.SOURCE_PORT} drop", f"{_CHECK} drop"]
     ranges = [span for pool in config.pools.values() for span in pool.ranges]
     for version, ip in _IP.items():
-        # A trace would be answered by a Pod in the host's network, and a check's opener by the node itself.
+        # A Pod in the host's network would answer a trace, and the node itself the SYN that opens firewalls for a check.
         chains["input"].append(f"{_TTL[version]} 1 {_OUR_SEGMENT} goto test")
         pools = {f"{span.first}-{span.last}" for span in ranges if span.first.version == version}
         if not pools:

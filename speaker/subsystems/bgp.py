@@ -90,9 +90,9 @@ class BgpSubsystem:
 
         `departure`, the reason why the speaker stops, decides whether routers may retain the routes.
         """
-        may_retain_routes = departure.retains_routes or not self.has_graceful_restart
-        await self.announcer.leave(restarting=may_retain_routes)
-        # BFD ends last, or the routers would drop the routes that they are to retain. It announces a planned stop
-        # (AdminDown). Without that, a router that has missed the withdrawals still sees BFD fail.
-        if may_retain_routes:
+        stops_as_for_restart = departure.retains_routes or not self.has_graceful_restart
+        await self.announcer.leave(restarting=stops_as_for_restart)
+        # BFD announces a planned stop (AdminDown) last, or the routers would drop the routes that they are to retain.
+        # If they must not retain them, it announces none, so that a router that has missed the withdrawals sees BFD fail.
+        if stops_as_for_restart:
             await self.bfd.leave()

@@ -19,7 +19,7 @@ from speaker.inputs.observe import Observer
 from speaker.subsystems.context import Context
 
 READ_INTERVAL_S: Final = 10.0
-_FROM_WATCH_CACHE: Final = "0"
+_FROM_WATCH_CACHE: Final = "0"  # The resource version that accepts any state of the API server's cache.
 _NO_CONFIGURATION: Final = "waiting for the BGP configuration"
 _OTHERS_UNKNOWN: Final = "reading the BGP sessions of the other speakers"
 

@@ -43,7 +43,7 @@ class DirectReturnSubsystem:
         return self._part is not None and self._part.is_in_bulk
 
     def has_work(self) -> bool:
-        """Return whether the division of some Service's connections among the nodes has yet to be recomputed."""
+        """Return whether some Service's shares have yet to be recomputed."""
         return self._part is not None and bool(self._part.pending)
 
     def services_changed(self, changed: Collection[ServiceKey]) -> None:

@@ -1,7 +1,7 @@
-"""All that a speaker does when memberlist reports something, such as a node's death, in its order.
+"""Lists, in order, all that a speaker does when memberlist reports an event, such as a node's death.
 
-memberlist calls on_event(), and an exception there restarts it. So a reaction only records a fact and wakes a task, and
-whatever does more is put off to the next turn of the event loop.
+An exception in on_event() would restart memberlist, which calls it. So a reaction only records a fact and wakes a
+task, and whatever does more is put off to the next turn of the event loop.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Reactions:
                 self.steering.forwarding.receive(message)
             case SamplesQuery() | SamplesAnswer() if self.workloads:
                 soon(self.workloads.receive, message)
-            case (sender, about_health):
+            case (sender, about_health):  # Only health messages are decoded into a pair.
                 soon(self._on_health_message, sender, about_health)
 
     def _on_health_message(self, sender: NodeName, message: health.Message) -> None:

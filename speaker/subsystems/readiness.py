@@ -12,8 +12,8 @@ BGP_WAIT_S: Final = 30.0
 class Readiness:
     """The speaker's readiness check.
 
-    It waits for the first decisions, for a limited time for BGP and the rules of traffic steering, and without a limit for
-    sessions that the restart has lost.
+    It waits for three things in turn: the first decisions; BGP and the rules of traffic steering, for at most BGP_WAIT_S;
+    and the BGP sessions that the restart has lost, without a limit.
     The callbacks `plan`, `bgp`, `rules` and `lost` return what they still wait for, or an empty string.
     """
 

@@ -30,7 +30,7 @@ class ReturnPathSubsystem(Follower):
         self._ownership = ownership
         self._part: optional.ReturnPaths | None = None
         self._wanted = asyncio.Event()
-        self._settled = asyncio.Event()
+        self._settled = asyncio.Event()  # Set once the return path is set up, or is not needed.
         self._settled.set()
         if membership.memberlist is not None:
             # A node wins IPs as soon as it joins memberlist, so it must first be able to route their replies.
@@ -64,7 +64,7 @@ class ReturnPathSubsystem(Follower):
         except OSError:
             return True
         has_own_rule = any(rule.by_kernel and rule.priority in priorities for rule in rules)
-        return has_own_rule or any(rule.incoming == LABEL for rule in rules)
+        return has_own_rule or any(rule.incoming == LABEL for rule in rules)  # LABEL marks our rules at other priorities.
 
     def _load(self) -> optional.ReturnPaths:
         if self._part is None:

@@ -58,7 +58,7 @@ async def delete_flows(doomed: Collection[FlowGroup]) -> None:
     async for lines in _dump():
         in_use.update(finder.open_in(lines))
     due = [group for group in doomed if group in in_use]
-    # A client may have a group for each Pod of a node, and those should not delay the others.
+    # A Client may have a group for each Pod of a node. Those many deletions should not delay the Frontends' groups.
     frontends_first = sorted(due, key=lambda group: isinstance(group[0], Client))
     await _delete(_filters(origin, endpoint) for origin, endpoint in frontends_first)
 
@@ -74,14 +74,14 @@ def _filters(origin: Frontend | Client, endpoint: IPAddress) -> tuple[str, ...]:
 
 
 async def _delete(selections: Iterable[tuple[str, ...]]) -> None:
-    """Try all, and then raise the first error."""
+    """Run one deletion for each tuple of filters. If any fail, raise the first error at the end."""
     errors = []
     for filters in selections:
         try:
             async for _ in program.stream("conntrack", "--delete", *filters):
                 pass
         except ProgramError as error:
-            if " 0 flow entries" not in str(error):  # Otherwise the flows have ended meanwhile.
+            if " 0 flow entries" not in str(error):  # That message only says that the flows have ended meanwhile.
                 errors.append(error)
     if errors:
         raise errors[0]

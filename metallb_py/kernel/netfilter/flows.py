@@ -1,4 +1,4 @@
-"""Flows to external IPs, and the two numbers by which the rules tell them apart: the bucket and the fingerprint. Pure."""
+"""Parses conntrack's flows, and computes for each the same bucket and fingerprint (hash) as the nftables rules do. Pure."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ import msgspec
 from config.model import IPAddress
 
 MODULUS: Final = 0xFFFFFFFF
-"""Of nft's `jhash` expression."""
+"""The modulus of nft's `jhash` expression. jhash() also uses it as a mask of 32 bits."""
 PROTOCOLS: Final = {"tcp": 6, "udp": 17}
-"""The number also seeds the fingerprints."""
+"""The IP protocol numbers. They also seed the fingerprints."""
 
 _ENTRY: Final = re.compile(
     rb"^(tcp|udp) +\d+ (?:\d+ )?(?:(\w+) )?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)", re.MULTILINE
 )
-"""The second number is the timeout, which a flow lacks while it is offloaded to a flowtable. It may lack the state too."""
+"""A line of `conntrack --dump`. An entry that is offloaded to a flowtable lacks the timeout, and may lack the state."""
 _ENDED: Final = frozenset({"TIME_WAIT", "CLOSE"})
-_MIX: Final = (4, 6, 8, 16, 19, 4)
+_MIX: Final = (4, 6, 8, 16, 19, 4)  # The rotations of lookup3's mix(), and below of its final().
 _FINAL: Final = (14, 11, 25, 16, 4, 14, 24)
 
 
@@ -68,7 +68,7 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
         return self.state.startswith("SYN")
 
     def bucket(self, *, by_client: bool) -> int:
-        """Return the last byte of the client's port, or of its IP for UDP, whose fragments have no ports, and for affinity."""
+        """Return the last byte of the client's port; of its IP if `by_client`, or for UDP, whose fragments have no ports."""
         by_address = by_client or self.protocol == "udp"
         return self.client.packed[-1] if by_address else self.client_port & 0xFF
 

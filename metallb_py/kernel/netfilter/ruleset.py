@@ -1,7 +1,7 @@
 """The content of an nftables table, and the script that puts it in place of what the table has. Pure.
 
-Sets are declared with `typeof`, and maps have names: nft 1.0.6, which kube-proxy uses, crashes on what later versions write
-otherwise.
+Each table has a *lease*: a set whose only element expires unless the speaker renews it, which disables the rules.
+Sets are declared with `typeof`, and maps have names. Otherwise nft 1.0.6, which kube-proxy uses, crashes on our tables.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import msgspec
 
 NAME: Final = "metallb-py"
 EXPIRED: Final = "meta mark & 0 != @lease accept"
-"""In a base chain, this comes before every rule that acts on a packet. The lease has the single element 0."""
+"""Skips the rules after it once the lease has expired. `meta mark & 0` is always 0, the lease's only element."""
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """A table. Its rules stop matching `lease_s` after the last datagram to `port` on 127.0.0.1, which passes `hook`."""
+    """A table and its lease. A datagram to `port` on 127.0.0.1 renews that for `lease_s`, in a base chain with this `hook`."""
 
     family: str
     port: int
@@ -58,11 +58,11 @@ class Outline(msgspec.Struct, frozen=True):
 
 
 def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = False) -> str:
-    """Return a transaction, given what the table has. It deletes what the ruleset lacks, unless that is `partial`.
+    """Return the nft script that turns the table `before` into `ruleset`. If `partial`, it leaves other objects alone.
 
     Maps are deleted one transaction later. The kernel empties a deleted map at once, while packets may still be in the old
-    rules. It ends with a command that lists a part of the table. nft 1.0.6 then reads no other table, so it survives those of
-    later versions.
+    rules. The script ends with a command that lists a part of the table. That keeps nft 1.0.6 from reading other tables, and
+    from crashing on those that later versions have written.
     """
     if not ruleset.chains:
         if not before.handle:
@@ -70,7 +70,7 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
         return f"delete table {kind.family} handle {before.handle}\nlist table {kind}\n"
     leases = {**ruleset.leases, "lease": kind.lease_s}
     updates = " ".join(f"update @{name} {{ meta mark & 0 }}" for name in leases)
-    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 {updates} drop"
+    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 {updates} drop"  # Not for an empty datagram.
     chains = {**ruleset.chains, "lease": [renew]}
     hooks = {**ruleset.hooks, "lease": kind.hook}
     sets = dict(ruleset.sets)
@@ -130,7 +130,7 @@ def parse(listing: str) -> Outline:
 def edit(kind: Kind, declarations: Mapping[str, str], elements: Collection[object], steps: Iterable[tuple[str, str]]) -> str:
     """Return a transaction that adds or deletes elements. Each step is a verb and the name of a set.
 
-    It declares the sets, because its last command keeps nft from reading them.
+    It declares the sets again, because its last command, as in script(), keeps nft from reading their declarations.
     """
     lines = [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in declarations.items()]
     lines += [f"{verb} element {kind} {name} {literal(elements)}" for verb, name in steps]

@@ -1,7 +1,7 @@
 """Keeps one nftables table in the kernel, with the `nft` program.
 
-Its lease is renewed by a datagram, because every commit makes iptables-save and `nft list` start over, and so can starve
-kube-proxy.
+The rules work only while their lease (ruleset.py) is renewed. A datagram does that, and not a commit, because every commit
+makes iptables-save and `nft list` start over, and so can starve kube-proxy.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ _FAMILIES: Final = {"inet": 1, "netdev": 5}
 
 
 class Table:
-    """Methods raise OSError with a message for the user. `loaded` says whether this process has put rules there."""
+    """One table. Methods raise OSError with a message for the user. `loaded` says whether this process has loaded rules."""
 
     def __init__(self, kind: Kind) -> None:
         self.loaded = False
         self._expected: Outline | None = None
-        """What a listing should show, if that is known. It saves a failover one run of nft."""
+        """What a listing should show, if that is known. Knowing it saves one run of nft during a failover."""
         self._kind = kind
         self._sets: Mapping[str, str] = {}
         self._lists_family = kind.family == "netdev"
@@ -49,7 +49,7 @@ class Table:
         self._socket: socket.socket | None = None
 
     async def check(self, rules: Ruleset) -> None:
-        """Let the kernel verify rules without committing them, and send a datagram as for the lease."""
+        """Let the kernel verify rules without committing them, and test that the lease's datagrams can be sent."""
         self._expected = await self._apply(rules, "--check")
         if self._socket is None:
             self._socket = self._bind()
@@ -64,7 +64,7 @@ class Table:
             self.loaded = bool(rules.chains)
             self._sets = rules.sets
             self._expected = None if partial else ruleset.outline(before, rules)
-        if not self.renew() and not self.renew():  # The first may find a datagram from before.
+        if not self.renew() and not self.renew():  # The first call may fail on a datagram from before the load.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
     def renew(self) -> bool:
@@ -77,8 +77,8 @@ class Table:
     async def listing(self) -> str:
         """Return the table without the elements of its named sets; nothing if it does not exist.
 
-        For `list table`, nft 1.0.6 fetches all elements nevertheless. For `list ruleset` it does not, but may crash on another
-        table.
+        `list table` is slow, because nft 1.0.6 fetches all elements even so. A netdev table is therefore cut out of
+        `list ruleset`, unless that has crashed on another table.
         """
         if self._lists_family:
             with suppress(ProgramError):
@@ -96,7 +96,7 @@ class Table:
 
         Netlink answers at once, without a lock. The `nft` program would read the whole set into memory first.
         """
-        elements = attribute(_VALUE, bytes(4))
+        elements = attribute(_VALUE, bytes(4))  # The request ends with these four bytes, which each number replaces.
         for outer in (_KEY, _ELEMENT, _ELEMENTS):
             elements = attribute(outer | _NLA_F_NESTED, elements)
         table_name = attribute(_TABLE, f"{self._kind.name}\0".encode())
@@ -117,12 +117,12 @@ class Table:
         try:
             await self._edit(elements, ("add", name))
         except ProgramError as error:
-            if os.strerror(errno.ENFILE) not in str(error):
+            if os.strerror(errno.ENFILE) not in str(error):  # ENFILE means that the set is full.
                 raise
 
     async def discard(self, name: str, elements: Collection[object]) -> None:
         """Remove elements from a set."""
-        await self._edit(elements, ("add", name), ("delete", name))  # Deleting one that has just expired would fail.
+        await self._edit(elements, ("add", name), ("delete", name))  # Add first: deleting an expired one would fail.
 
     async def move(self, source: str, target: str, elements: Collection[object]) -> None:
         """Move elements to another set in one transaction, so that no packet finds them in neither."""
@@ -170,7 +170,7 @@ class Table:
             ) from error
         return lease_socket
 
-    def _send(self, lease: bytes) -> bool:
+    def _send(self, payload: bytes) -> bool:
         """Send a datagram to our own socket; return whether it, or an earlier one, has arrived there.
 
         An empty one renews nothing.
@@ -178,7 +178,7 @@ class Table:
         if self._socket is None:
             return False
         try:
-            self._socket.sendto(lease, ("127.0.0.1", self._kind.port))
+            self._socket.sendto(payload, ("127.0.0.1", self._kind.port))
         except OSError as error:
             raise OSError(
                 f"a firewall drops UDP to 127.0.0.1:{self._kind.port}, which renews the rules: {error.strerror}"

@@ -51,7 +51,7 @@ Addresses = Mapping[int, tuple[InterfaceAddress, ...]]
 
 
 class AddressChange(msgspec.Struct, frozen=True):
-    """`address` is packed, with its prefix length.
+    """The kernel's report of one address on the interface `index`. `address` is the packed IP and its prefix length.
 
     It is not usable once deleted, nor before duplicate address detection passed.
     """
@@ -149,7 +149,7 @@ class AddressWatch:
         return consistent
 
     def _apply(self, kind: int, change: AddressChange | None) -> bool:
-        """Return whether to publish. The API server's IP is renewed twice a second, which changes nothing."""
+        """Record a change, and return whether to publish it. The frequent renewals of the API server's IP are no change."""
         if change is None:
             return False
         packed, _ = change.address

@@ -1,6 +1,6 @@
-"""A small netlink(7) client, for what pyroute2 (routing.py) is too slow or too large for.
+"""A small netlink(7) client, used where pyroute2 (routing.py) does not fit.
 
-That is tens of thousands of addresses, routes or set elements, and the api-ip and BFD processes, to which it would add 9 MiB.
+pyroute2 is too slow for tens of thousands of addresses, routes or set elements, and adds 9 MiB to the api-ip and BFD processes.
 The kernel answers a request within the system call, so there is nothing to wait for.
 """
 
@@ -87,7 +87,7 @@ def dump(kind: int, payload: bytes, protocol: int = socket.NETLINK_ROUTE) -> Ite
 
 
 async def long_dump(kind: int, payload: bytes) -> AsyncIterator[Message]:
-    """Do the same, but let other tasks run in between."""
+    """Like dump(), but let other tasks run in between."""
     for count, message in enumerate(dump(kind, payload), 1):
         yield message
         if count % MESSAGES_PER_TURN == 0:

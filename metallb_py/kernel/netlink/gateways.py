@@ -63,7 +63,10 @@ def _next_hops(attributes: dict[int, bytes]) -> Iterator[tuple[int, bytes | None
 
 
 def _family(gateway: IPAddress) -> tuple[int, bool]:
-    """A link-local gateway does not replace another one, whose IP must still be kept out of the pools."""
+    """Return the group within which a new gateway replaces the old ones.
+
+    A link-local gateway does not replace a global one, whose IP must still be kept out of the pools.
+    """
     return gateway.version, gateway.is_link_local
 
 
@@ -84,7 +87,7 @@ async def follow(publish: Callable[[Gateways], None]) -> None:
                     if read_gateways(kind, data):
                         break
             except OSError as error:
-                if error.errno != errno.ENOBUFS:  # The kernel dropped notifications.
+                if error.errno != errno.ENOBUFS:  # ENOBUFS means that notifications were dropped, so read all routes again.
                     raise
 
 

@@ -46,7 +46,7 @@ _IPV6_LINK_LOCAL: Final = b"\xfe\x80"
 
 
 class _Prefix(NamedTuple):
-    """ipaddress is too slow for this."""
+    """An IP prefix as integers, because the ipaddress module is too slow."""
 
     family: int
     first: int
@@ -107,7 +107,7 @@ def _prefixes(routes: list[bytes]) -> Iterator[_Prefix]:
 
 
 def _look_up_all(prefixes: set[_Prefix], names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
-    """Yield each prefix with the interface of its route. One in which no address suits is left out."""
+    """Yield each prefix with the interface of its route, looked up for a sample address that no narrower prefix contains."""
     sizes = {prefix.host_bits for prefix in prefixes}
     with client.connect() as netlink:
         for prefix in prefixes:

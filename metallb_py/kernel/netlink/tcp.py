@@ -56,7 +56,7 @@ def source_towards(peer: Address, interface: str) -> Address | None:
         with socket.socket(FAMILIES[peer.version], socket.SOCK_DGRAM) as lookup:  # Nothing is sent.
             if interface:
                 lookup.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
-            lookup.connect((str(peer), 179))
+            lookup.connect((str(peer), 179))  # BGP's port.
             return ip_address(lookup.getsockname()[0])
     except OSError:
         return None

@@ -165,8 +165,8 @@ def _neighbour_discovery() -> list[Instruction]:
     return [
         *_require((LOAD_HALF, ETHERTYPE_OFFSET, 0x86DD), (LOAD_BYTE, NEXT_HEADER_OFFSET, 58)),
         Instruction(LOAD_BYTE, 0, 0, ICMP_TYPE_OFFSET),
-        Instruction(JUMP_EQUAL, 2, 0, 135),
-        Instruction(JUMP_EQUAL, 1, 0, 136),
+        Instruction(JUMP_EQUAL, 2, 0, 135),  # Neighbor Solicitation.
+        Instruction(JUMP_EQUAL, 1, 0, 136),  # Neighbor Advertisement.
         _DROPPED,
     ]
 
@@ -281,14 +281,14 @@ def _require(*checks: tuple[int, int, int]) -> list[Instruction]:
     return program
 
 
-def _patch_jumps(program: list[Instruction], misses: Iterable[int]) -> None:
-    """Make these instructions jump to the current end of the program."""
-    for at in misses:
+def _patch_jumps(program: list[Instruction], placeholders: Iterable[int]) -> None:
+    """Replace the instructions at these indexes by jumps to the current end of the program."""
+    for at in placeholders:
         program[at] = Instruction(JUMP, 0, 0, len(program) - at - 1)
 
 
 class Bitmap(msgspec.Struct, frozen=True):
-    """A set of 32-bit numbers as words of 32 bits, sorted by position; one bit stands for 2 ** `grain` numbers."""
+    """A set of 32-bit numbers. `words` are sorted pairs (position, 32 bits). One bit stands for 2 ** `grain` numbers."""
 
     words: tuple[tuple[int, int], ...]
     grain: int
@@ -322,15 +322,15 @@ def _fit_bitmaps(groups: Sequence[Sequence[int]], limit: int) -> list[Bitmap]:
 
 
 def _append_search(program: list[Instruction], bitmap: Bitmap) -> int:
-    """Append a search for the loaded word: it accepts numbers in the bitmap, drops others, and returns the drop's place."""
+    """Append a search that accepts the loaded number if it is in the bitmap, and else drops. Return the drop's index."""
     if bitmap.grain:
         program.append(Instruction(SHIFT, 0, 0, bitmap.grain))
     program += [
         Instruction(STORE, 0, 0, 0),
-        Instruction(AND, 0, 0, 31),
+        Instruction(AND, 0, 0, 31),  # The lower 5 bits, which select the bit, go to the index register.
         Instruction(TO_INDEX, 0, 0, 0),
         Instruction(LOAD_MEMORY, 0, 0, 0),
-        Instruction(SHIFT, 0, 0, 5),
+        Instruction(SHIFT, 0, 0, 5),  # The rest is the position of the word.
     ]
     hits: list[int] = []
     misses: list[int] = []

@@ -68,14 +68,14 @@ def _reply_v4(packet: bytes) -> tuple[IPAddress, bytes] | None:
 
 def _reply_v6(packet: bytes) -> tuple[IPAddress, bytes] | None:
     length = int.from_bytes(packet[4:6], "big")
-    ends = packet[8:40]
+    addresses = packet[8:40]
     message = packet[40 : 40 + length]
     is_complete = 8 <= length <= len(message)
     if not is_complete or packet[6] != _ICMPV6 or message[:2] != _ECHO_REQUEST_V6:
         return None
-    pseudo_header = ip.pseudo_header(ends, _ICMPV6, message)  # Its sum is the same for the reply.
-    source = IPv6Address(ends[:16])
-    target = IPv6Address(ends[16:])
+    pseudo_header = ip.pseudo_header(addresses, _ICMPV6, message)  # Its sum is the same for the reply.
+    source = IPv6Address(addresses[:16])
+    target = IPv6Address(addresses[16:])
     is_corrupt = word_sum(pseudo_header + message) != 0xFFFF
     if source.is_multicast or source.is_unspecified or is_corrupt:
         return None

@@ -1,8 +1,8 @@
 """Packet sockets: one per interface and protocol, with a kernel filter for the IPs of interest. They need CAP_NET_RAW.
 
 A socket costs the interface's other traffic time even if its filter drops everything. One that listens to IPv4 or IPv6 makes
-Linux clone each packet of that family. A tap costs a fraction of that, and a socket for another EtherType nothing. So keep the
-first two kinds open only while a frame is expected.
+Linux clone each packet of that family. A tap, which listens to all EtherTypes, costs a fraction of that, and a socket for any
+other EtherType nothing. So keep the first two kinds open only while a frame is expected.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from metallb_py.kernel.packets.ndp import solicited_node
 FRAMES_PER_WAKE = 64
 """How many frames to read before yielding to the event loop: memberlist must not wait behind a flood."""
 FRAMES_PER_ROUND = 1024
-"""How many frames to read where a round of probes is judged by all that have arrived."""
+"""How many frames to read at the end of a round of probes, whose result depends on all the answers."""
 _MAX_FRAME = 2048
 # The socket module does not name these. They are from asm-generic/socket.h, linux/if_packet.h and linux/if_ether.h.
 _SO_ATTACH_FILTER: Final = 26
@@ -50,7 +50,7 @@ _OPTIONS_MEMORY: Final = Path("/proc/sys/net/core/optmem_max")
 _OPTIONS_MEMORY_OLD: Final = 20480
 """The limit before Linux 6.7, where not every process can read it."""
 _CLOSERS: Final = ThreadPoolExecutor(max_workers=8, thread_name_prefix="close")
-"""A thread starts only when all others are busy, and then stays."""
+"""The threads that close sockets (see _Socket). One starts only when all others are busy, and then stays."""
 _CLOSING: Final = threading.Semaphore(256)
 """Limits the descriptors that wait for those threads, because a process may have only 1,024."""
 
@@ -126,10 +126,7 @@ def listen(interface: str, ethertype: int, program: Sequence[Instruction]) -> so
 
 
 def tap(interface: str, program: Sequence[Instruction], vlan: int = 0) -> socket.socket:
-    """Return a socket that gets incoming frames as tcpdump does, before tc, a bridge or a firewall.
-
-    The filter runs for each.
-    """
+    """Return a *tap*: a socket whose filter sees every incoming frame as tcpdump does, before tc, a bridge or a firewall."""
     return listen(interface, _ETH_P_ALL, bpf.restrict_to_vlan(program, vlan))
 
 
@@ -205,7 +202,7 @@ class PacketSocket:
         self._name = name
         ethertype, self._compile = _RECEIVES[protocol]
         self._is_tap = ethertype == _ETH_P_ALL
-        self._any = bpf.any_arp() if protocol is Protocol.ARP else bpf.any_ndp()
+        self._coarse_filter = bpf.any_arp() if protocol is Protocol.ARP else bpf.any_ndp()
         self._groups = MulticastGroups(name) if protocol is Protocol.NDP else None
         self._socket = listen(name, _NO_FRAMES if self._is_tap else ethertype, self._compile((), MAX_INSTRUCTIONS))
         if protocol in {Protocol.TCP, Protocol.TCP6}:
@@ -221,12 +218,12 @@ class PacketSocket:
         Raises:
             OSError: not every multicast group could be joined; the filter is set regardless.
         """
-        program = self._any if coarse else self._compile(targets, max_instructions() - bpf.VLAN_INSTRUCTIONS)
+        program = self._coarse_filter if coarse else self._compile(targets, max_instructions() - bpf.VLAN_INSTRUCTIONS)
         if self._is_tap:
             program = bpf.restrict_to_vlan(program, 0)
         attach(self._socket, bpf.restrict_to_link(program, self._index))
         if self._is_tap and targets:
-            self._socket.bind((self._name, _ETH_P_ALL))  # It does not block: the socket received nothing, or stays as it is.
+            self._socket.bind((self._name, _ETH_P_ALL))  # Start receiving. Neither this first bind nor a repeat blocks.
         if self._groups is not None:
             self._groups.want({solicited_node(target) for target in targets})
 
@@ -278,7 +275,7 @@ class Listeners(dict[Key, FrameSocket]):
         asyncio.get_running_loop().add_reader(opened.fileno(), self._read, key)
 
     def _renew(self, key: Key) -> None:
-        """Replace a socket with one that has never had a target. Unbinding it instead would block."""
+        """Replace a tap that has no targets left by a new socket, which receives nothing. Unbinding the tap would block."""
         with suppress(OSError):  # The old one will do.
             opened = self._open_socket(*key)
             self.close([key])

@@ -93,7 +93,7 @@ class ConnectionForwarding:
         self.forwarder = Forwarder(observer.world, plan, self._peers)
         self._state = self.forwarder.state
         self.loader = Loader(environment, self._on_result)
-        """It runs nft and reads conntrack in the background."""
+        """Runs nft and reads conntrack in the background."""
         self.tunnel = Tunnel(observer.world, self._follow_tunnel, environment, open_tunnel)
         self._conntrack_full = False
         self._move_readiness = MoveReadiness(plan, self._state.neighbors)
@@ -157,10 +157,10 @@ class ConnectionForwarding:
         """Queue another speaker's message."""
         self._inbox.append(message)
         if len(self._inbox) == 1:
-            asyncio.get_running_loop().call_soon(self._receive_next)  # An exception would stop memberlist.
+            asyncio.get_running_loop().call_soon(self._receive_next)  # Not now: an exception here would stop memberlist.
 
     def member_joined(self) -> None:
-        """Answer the queries that arrived before their sender joined."""
+        """Ask for a step, which answers the queries that arrived before their sender joined."""
         if self.forwarder.answerer.deferred:
             self._step_soon()
 

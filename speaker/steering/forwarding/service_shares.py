@@ -1,9 +1,8 @@
 """Direct server return: computes one Service's shares, or why it has none, and whether this speaker is the one to say so.
 
 A node's *share* is its part of an IP's new connections. decide/direct_return.py has the arithmetic for layer 2, and
-bgp/shares.py for BGP; this module chooses between them.
-An *obstacle* is a message that says why an IP has no shares, such as a wrong
-externalTrafficPolicy. direct_return.py stores the results.
+bgp/shares.py for BGP; this module chooses between them. forwarding/direct_return.py stores the results.
+An *obstacle* is a message that says why an IP has no shares, such as a wrong externalTrafficPolicy.
 
 Every speaker computes the same shares. So that a metric or an Event appears only once, a single speaker reports them:
 
@@ -11,7 +10,7 @@ Every speaker computes the same shares. So that a metric or an Event appears onl
     layer 2   the announcing node                   the announcing node
     BGP       the first node by name with a share   the first node by name with a BGPPeer
 
-Shares that route failover only implies are in /status alone. Their series would number nodes times Services.
+Shares that a Service has only because of route failover get no metric, which would need a series per node and Service.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ NOT_SELECTED: Final = "no L2Advertisement selects the Service, and no BGPPeer ge
 
 
 class ServiceShares(msgspec.Struct, frozen=True):
-    """How the connections to one Service's IPs are divided among the nodes. `obstacle` says why some IP's are not."""
+    """How the connections to one Service's IPs are divided among the nodes. `obstacle` says why an IP has no shares."""
 
     by_ip: dict[IPAddress, Shares] = {}
     obstacle: str = ""
@@ -104,14 +103,14 @@ def _for_bgp(service: Service, pool: PoolName, world: World) -> ServiceShares:
             by_ip[ip] = result
         else:
             obstacles.append(result)
-    has_asked = not service.shares_implied
-    shown_obstacle = obstacles[0] if obstacles and has_asked else ""
+    is_annotated = not service.shares_implied
+    shown_obstacle = obstacles[0] if obstacles and is_annotated else ""
     return ServiceShares(
         by_ip,
         obstacle=shown_obstacle,
         warning=_bgp_warning(shown_obstacle, world),
         # Without a ready Pod, each node keeps what the router sends it, so there are no shares to report.
-        reported_here=has_asked and service.ready and world.me == _bgp_reporting_node(by_ip),
+        reported_here=is_annotated and service.ready and world.me == _bgp_reporting_node(by_ip),
     )
 
 

@@ -1,7 +1,7 @@
 """Decides which batches of election results get a step of the forwarder at once.
 
 With many Services, the elections run in batches. A step may reload the rules of all IPs, so a step after each batch would take
-quadratic time. Instead each batch pays for the rules of 100 IPs. Example: with 500 such IPs, every fifth batch gets a step.
+quadratic time. So a step waits for one batch per 100 IPs that have rules: with 500 such IPs, every fifth batch gets a step.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from config.model import ServiceKey
 from speaker.decide.world import World
 
 IPS_PER_BATCH: Final = 100
-"""For how many IPs a step may load rules for each batch of elections since the last step."""
+"""A step waits for one batch of elections per this many IPs that have rules."""
 
 
 class StepPacing:

@@ -37,11 +37,11 @@ _TO_PODS: Final = re.compile(
     re.VERBOSE,
 )
 _BYPASSING_CNIS: Final = {"cilium_host": "Cilium", "antrea-gw0": "Antrea"}
-"""By their interface, the CNIs that forward and translate the Pods' packets outside netfilter, even beside kube-proxy."""
+"""The CNIs that forward and translate the Pods' packets outside netfilter, even beside kube-proxy, by interface name."""
 
 
 def bypassing_cni(interfaces: Container[str]) -> str:
-    """Return the CNI that takes the Pods' packets past the redirects of Pod IPs and cluster IPs; empty if there is none.
+    """Return the CNI with which the Pods' packets bypass our redirects of Pod IPs and cluster IPs; empty if there is none.
 
     An interface can outlast its CNI, so this is only reported, and the redirects are loaded all the same.
     """

@@ -37,7 +37,7 @@ class ShareFollower:
         self.starting: set[IPAddress] = set()
         """The IPs that got direct server return while a node was draining, until their new servers have loaded rules."""
         self.ending: set[IPAddress] = set()
-        """The routed IPs with an owner that have lost their shares, while nodes drain. Not all packets reach the owner."""
+        """The IPs of both BGP and layer 2 whose shares have ended, while nodes drain. Routers still send to any node."""
         self.last_weights: dict[NodeName, int] = {}
         """Each node's weight in the last shares that it was part of, for presumed_owners.py."""
         self._me = me
@@ -100,7 +100,7 @@ class ShareFollower:
     def _add_to_all_rings(self, nodes: AbstractSet[NodeName], address: IPAddress, now: float) -> None:
         """Record that the other `nodes` may have connections in every bucket of an IP, and have them queried."""
         rings = self._table.rings[address]
-        # This node stores only the rings that it is in. If those are not all, it leaves it to the nodes to report themselves.
+        # This node stores only the rings that it is in. Unless it is in all, it waits for those nodes to report themselves.
         if rings.buckets_of(self._me) != ALL:
             return
         others = sorted(nodes - {self._me})
@@ -130,7 +130,7 @@ class ShareFollower:
         rings = self._table.edit(address)
         owner = self._table.owners.by_ip.get(address)
         if owner is not None and not ended.announced:
-            self._table.remove_if_unconfirmed(owner, address, now)  # It may have no rules.
+            self._table.remove_if_unconfirmed(owner, address, now)  # The owner may have no rules.
             self._table.assign_all(address, owner, now)
         elif ended.routed and rings is not None:
             if ended.announced:

@@ -35,7 +35,7 @@ class IpLinks:
             self._links_by_ip.clear()
 
     def links(self, address: IPAddress, *, routed: bool) -> list[Link]:
-        """Return the interfaces on which an IP's packets arrive. A `routed` IP has the shares of BGP."""
+        """Return the interfaces on which an IP's packets arrive. A `routed` IP has or had direct server return by BGP."""
         links = self._links_by_ip.get((address, routed))
         if links is None:
             links = self._links_by_ip[address, routed] = self._find_links(address, routed=routed)
@@ -61,7 +61,7 @@ class IpLinks:
 
 
 def arrival_links(name: PoolName | None, world: World, *, routed: bool) -> list[list[Link]]:
-    """Return the interfaces of each way by which a pool's packets arrive: from its BGP routers, or by ARP and NDP.
+    """Return a list of interfaces for each way by which a pool's packets arrive: from its BGP routers, or in layer 2.
 
     For a pool with both, the routers count only if the IP is `routed`.
     """

@@ -61,7 +61,7 @@ def policy_for(
     has_shares = has_established_shares or len(rings.map.buckets_by_ring) > 1
     # With shares, new connections are forwarded too. But another node's health probe is meant for this node, and must stay.
     probe_sources = neighbors.node_ips(address.version) if has_shares else frozenset()
-    # The trip round the ring is of use to UDP only if it can end at an old flow: here, or on a peer that is not skipped.
+    # UDP goes round the ring only if it may find an old flow there: on this node, or on a peer that is not skipped.
     drains_here = rings.own_drain is not None
     udp_goes_round = drains_here or bypass != skip_all_peers
     unknown_packets_come_back = not with_forwarding_off

@@ -54,7 +54,7 @@ def udp_bypass(
 
 
 def _bypass_all_if_none_confirmed(skipped: set[NodeName], rings: Rings) -> frozenset[NodeName]:
-    """Return `skipped`, or all other draining nodes if no remaining node is confirmed to drain.
+    """Return the nodes to skip: `skipped`, or all draining peers if the rest are only presumed to drain.
 
     An unconfirmed node may have no forwarding rules, and would then keep every new flow.
     """

@@ -42,7 +42,7 @@ class BucketMap(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """A name that depends on the whole content. An inherited map named `routes-` lacks some buckets, and is not reused."""
+        """A hash of the whole content. The prefix must not be `routes-`: an inherited map of that name lacks buckets."""
         return f"buckets-{_digest(self.routes, size=8).hex()}"
 
     def __iter__(self) -> Iterator[str]:

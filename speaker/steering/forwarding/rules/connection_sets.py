@@ -10,7 +10,7 @@ its addresses and ports. The client's packets move it from set to set:
     any UDP datagram            open
 
 There are three sets so that neither a SYN flood nor connections that have ended take the room of open ones.
-A fourth, `unclaimed`, helps to record a connection again that has expired from them.
+A fourth, `unclaimed`, notes packets that no node has recognised, so that an expired connection can be recorded again.
 """
 
 from __future__ import annotations

@@ -106,9 +106,10 @@ class ForwardChains:
         for position, (routes, ips) in enumerate(ips_by_routes.items(), start=1):
             if not routes:
                 continue
+            # The last rule need not list its IPs, unless some IPs have no routes (the key `()`) and would match it too.
             takes_the_rest = position == len(ips_by_routes) and () not in ips_by_routes
-            only_its_own = "" if takes_the_rest else f"{self._family.ip} daddr {literal(ips)} "
-            rules.append(f"{only_its_own}{VARIABLE} set {self._id_by_bucket(routes)} return")
+            ip_match = "" if takes_the_rest else f"{self._family.ip} daddr {literal(ips)} "
+            rules.append(f"{ip_match}{VARIABLE} set {self._id_by_bucket(routes)} return")
         return self._table.chain("find-route", rules, "jump")
 
     def _id_by_bucket(self, routes: tuple[NextHops, ...]) -> str:

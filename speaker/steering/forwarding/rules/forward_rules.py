@@ -49,7 +49,7 @@ def render(
     """
     table = TableBuilder()
     _add_counters(table, watched)
-    # `inside` are the hash buckets in which both this node and another may have connections. Only the sets tell them apart.
+    # Where both this node and another may have connections to an IP, only the sets tell them apart.
     needing_sets = with_own_connections(policies)
     _add_recording(table, {**(recorded or {}), **needing_sets})
     for group, ips_by_routes in _groups(policies).items():
@@ -91,7 +91,7 @@ def _groups(policies: Policies) -> Mapping[IpGroup, IpsByRoutes]:
     Example: three IPv4 addresses on eth0 have the same options. Two have moved here from node a, and one from node b.
     That gives one group, with {routes to a: [ip1, ip2], routes to b: [ip3]}.
 
-    The most numerous come last, where the rules need not list them again. nft's time grows with the IPs that are listed.
+    The largest groups come last, because the last rule need not list its IPs, and each listed IP slows nft down.
     """
     alike: dict[tuple[int, Policy], list[str]] = defaultdict(list)
     for address, policy in policies.items():
@@ -113,10 +113,10 @@ def _all_ips(ips_by_routes: IpsByRoutes) -> list[str]:
 
 def addresses_in(listing: str) -> frozenset[IPAddress | Hop]:
     """Return the external IPs in a listing of the table, and the neighbors that it passes packets to."""
-    found: set[IPAddress | Hop] = {bytes.fromhex(mac.replace(":", "")) for mac in re.findall(r"ether daddr set (\S+)", listing)}
+    named: set[IPAddress | Hop] = {bytes.fromhex(mac.replace(":", "")) for mac in re.findall(r"ether daddr set (\S+)", listing)}
     # The rule that accepts health probes lists the addresses of all nodes, which are not meant here.
     without_probe_sources = re.sub(r"saddr (\{[^}]*\}|\S+) accept", "", listing)
     for text in re.findall(r"[\da-f]*[.:][\da-f.:]+", without_probe_sources):
         with suppress(ValueError):
-            found.add(ip_address(text))
-    return frozenset(found)
+            named.add(ip_address(text))
+    return frozenset(named)

@@ -159,7 +159,7 @@ def _early_return_hops(step: RingHop, hops: int) -> range:
 def _is_outdated_nodes_turn(step: RingHop, hops_done: int) -> bool:
     """Return whether a packet has visited all nodes of the ring except the node with outdated rules, which comes last.
 
-    That is the trace `outdated`: in a ring of three, after 1 hop. A packet that has made more hops is due all the more.
+    That is the trace `outdated`: in a ring of three, after 1 hop or more.
     """
     hops_to_see_others = step.size - 2  # Without the server, where the trip begins, and without the outdated node.
     if step.outdated_is_next:

@@ -26,7 +26,7 @@ FORWARDING_STAGE: Final = "pass"
 
 
 def fingerprint_set(size: int, timeout_s: int) -> str:
-    """Return the declaration of a set of hashes. numgen has the type of jhash, and nft 1.0.6 cannot list a `typeof jhash`."""
+    """Return the declaration of a set of hashes. nft 1.0.6 cannot list `typeof jhash`, so numgen stands in for it."""
     return f"typeof numgen inc mod 2; flags dynamic, timeout; size {size}; timeout {timeout_s}s"
 
 
@@ -79,10 +79,10 @@ class TableBuilder:
         if not addresses:
             return
         priority = -10 if stage == FORWARDING_STAGE else -9
-        end = device.tunnel
-        for receiver in (device, Device(end.name, end.mac, ((end.index, end.name),))):
+        tunnel = device.tunnel
+        for receiver in (device, Device(tunnel.name, tunnel.mac, ((tunnel.index, tunnel.name),))):
             for index, port in receiver.ports:
-                # A chain cannot follow its interface to a new name.
+                # A chain stays bound to its interface, so a renamed or re-created interface needs a chain of another name.
                 name = f"{self._prefix}{stage}-at-{index}-{port.replace('@', '_')}"
                 self._hooks[name] = f'type filter hook ingress device "{port}" priority {priority}'
                 entry = _Entry(receiver, version, addresses, action)
@@ -105,7 +105,7 @@ class TableBuilder:
         for version, of_version in by_version.items():
             ip = FAMILIES[version].ip
             addresses = set[str]().union(*(entry.addresses for entry in of_version))
-            # All ports share the list, because nft's time grows with the IPs that are listed.
+            # The list of IPs is in a chain that the ports can share, because each listed IP slows nft down.
             others_leave = self.chain("ours", [f"{ip} daddr != {literal(addresses)} accept"], "jump") if addresses else "accept"
             rules.append(f"meta protocol {ip} {others_leave}")  # Unlike `ether type`, this looks behind a VLAN tag.
         rules.append(EXPIRED)  # All packets leave here once the speaker has stopped renewing the table's lease.
@@ -114,10 +114,10 @@ class TableBuilder:
             ip = FAMILIES[version].ip
             for entry in of_version:
                 takes_the_rest = entry is of_version[-1] and _only_its_ips_remain(of_version)
-                only_its_own = "" if takes_the_rest else f" {ip} daddr {literal(entry.addresses)}"
+                ip_match = "" if takes_the_rest else f" {ip} daddr {literal(entry.addresses)}"
                 frames = ("ether", f"vlan id {literal({0, entry.device.vlan})} vlan")  # VLAN 0 is a mere priority tag.
                 to_device = f"ether daddr {entry.device.mac.hex(':')}"
-                rules += [f"{to_device} {frame} type {ip}{only_its_own} {entry.action}" for frame in frames]
+                rules += [f"{to_device} {frame} type {ip}{ip_match} {entry.action}" for frame in frames]
         return rules
 
 

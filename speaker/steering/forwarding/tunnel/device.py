@@ -29,7 +29,7 @@ class TunnelDevice(Protocol):
         """Make the kernel match a layout, and return the device's index. Raise OSError with a message for the user."""
 
     def renew(self) -> bool:
-        """Renew the lease. Return False if something is gone, so that configure() is needed."""
+        """Renew the lease without which the tables' rules expire. Return False if configure() must restore something."""
 
     def ask(self, peer: bytes) -> None:
         """Send a test to the end with this MAC address. Its kernel answers."""
@@ -38,11 +38,11 @@ class TunnelDevice(Protocol):
         """Send an answer unasked."""
 
     async def close(self, *, remove: bool) -> None:
-        """Stop renewing the lease. Unless the tunnel is removed, it works until that ends."""
+        """Stop renewing the lease. Without `remove`, the tunnel works on until the lease expires."""
 
 
 OpenTunnel: TypeAlias = Callable[[Callable[[bytes], None]], TunnelDevice]
-"""Takes the function that gets the MAC address of each end that answers."""
+"""Opens a TunnelDevice. Its argument is a callback, which gets the MAC address of each peer that answers a test."""
 
 
 class VxlanDevice:
@@ -53,7 +53,7 @@ class VxlanDevice:
         self._loop = asyncio.get_running_loop()
         self._tables = (Table(rules.DELIVERY), Table(rules.MSS))
         self._loaded: dict[Table, Ruleset] = {}
-        self._filtered: object = None
+        self._filter_inputs: object = None
         """The inputs of the tc filters that are in effect."""
         self._index = 0
         self._mac = b""
@@ -88,9 +88,9 @@ class VxlanDevice:
         index = vxlan.ensure_device(DEVICE, PORT, layout.version)
         links = {link.index: link.incarnation for _, link in layout.arrivals}
         inputs = (index, links, layout.has_tags)
-        if inputs != self._filtered:
+        if inputs != self._filter_inputs:
             vxlan.set_filters(index, links, untag=layout.has_tags)
-            self._filtered = inputs
+            self._filter_inputs = inputs
         vxlan.set_up(index)
         vxlan.set_peers(index, layout.peers)
         return index
@@ -110,7 +110,7 @@ class VxlanDevice:
 
     def _read(self, source: socket.socket) -> None:
         for frame in sockets.waiting(source):
-            if frame[:6] == self._mac:
+            if frame[:6] == self._mac:  # A frame begins with its destination MAC address, and then its source.
                 self._answered(frame[6:12])
 
     def renew(self) -> bool:
@@ -124,7 +124,7 @@ class VxlanDevice:
 
     def answer(self, peer: bytes) -> None:
         """Send an answer unasked."""
-        self._send(peer, rules.ANSWER, 46)
+        self._send(peer, rules.ANSWER, 46)  # The smallest Ethernet payload.
 
     def _send(self, peer: bytes, ethertype: int, size: int) -> None:
         if self._socket is not None:

@@ -36,7 +36,7 @@ class Layout(msgspec.Struct, frozen=True):
     peers: Mapping[bytes, IPAddress]
     """The IP of each other end, by its MAC address."""
     arrivals: tuple[TunnelExit, ...]
-    """The first that has an IP counts."""
+    """Where packets are delivered. The ranges may overlap: the first that contains a packet's IP applies."""
     has_tags: bool = False
     """Whether frames may have a VLAN tag when they are forwarded, as on the ports of a VLAN-aware bridge."""
 
@@ -55,14 +55,14 @@ def layout_of(world: World) -> Layout | None:
     version = own.internal_ip.version
     others = ((mac_of(node), node.internal_ip) for node in nodes.values() if node is not own)
     peers = {mac: address for mac, address in others if address is not None and address.version == version}
-    arrivals = tuple(found for pool, ranges in _ranges_by_pool(world).items() for found in _arrivals(pool, ranges, world))
+    arrivals = tuple(part for pool, ranges in _ranges_by_pool(world).items() for part in _arrivals(pool, ranges, world))
     return Layout(version, mac_of(own), peers, arrivals, has_tags=any(link.pvid for link in world.links))
 
 
 def unplugged_subnets(world: World) -> tuple[int, ...]:
     """Return the IDs of the subnets on this node's links to BGP routers that have no carrier.
 
-    The Node's own network is left out, because that report would arrive only after the link is back.
+    The Node's own network is left out, because the other speakers would get that report only after the link is back.
     """
     if all(link.carrier for link in world.links) or world.me not in world.cluster.nodes:
         return ()
@@ -84,7 +84,7 @@ def _ranges_by_pool(world: World) -> dict[PoolName, list[AddressRange]]:
 
 
 def _arrivals(pool: PoolName, ranges: list[AddressRange], world: World) -> Iterator[TunnelExit]:
-    """Yield the parts of a pool that lie in an interface's subnet, and then its whole ranges for the rest."""
+    """For each range, yield the parts that lie in an interface's subnet, and then the whole range on the best interface."""
     candidates = [link for links in arrival_links(pool, world, routed=True) for link in links if arrival.is_usable(link)]
     gateways = _gateways(pool, world.cluster.config)
     best_first = {version: sorted(candidates, key=lambda link: _drawbacks(link, version, gateways)) for version in (4, 6)}
@@ -111,7 +111,7 @@ def _gateways(pool: PoolName, config: Config) -> list[IPAddress]:
 
 
 def _drawbacks(link: Link, version: int, gateways: list[IPAddress]) -> tuple[object, ...]:
-    """Rank the interfaces by how likely it is that replies leave through them. The kernel delivers nothing without carrier."""
+    """Return a sort key: first the interfaces with carrier, and of those the ones that replies likeliest leave through."""
     is_numbered = bool(link.subnets_of(version))
     if gateways:  # As for the return path itself, an interface without an address is likelier than one in another subnet.
         detour = (not any(map(link.has_neighbor, gateways)), is_numbered)

@@ -1,6 +1,6 @@
 """Finds out which other nodes answer through the tunnel. A pure state machine.
 
-Each node is asked until it answers, and then once a minute. Only a member's silence counts, because any other node may be off.
+Each node is asked until it answers, and then once a minute. Silence counts only for members of memberlist: others may be off.
 
     UNTESTED --answers--> OPEN --silent for 33 s--> BLOCKED or ABSENT --answers--> OPEN
     UNTESTED --silent for 5 s--> BLOCKED or ABSENT
@@ -21,9 +21,9 @@ FAST_S: Final = 0.1
 SLOW_S: Final = 1.0
 BLOCKED_S: Final = 10.0
 PERIOD_S: Final = 60.0
-UNANSWERED_MAX: Final = 14
+UNANSWERED_MAX: Final = 14  # A member that misses more tests in a row is BLOCKED or ABSENT.
 OPEN_FACTOR: Final = 3
-"""A node that has answered before may miss this many times as many, because a false alarm would break connections."""
+"""A node that has answered before may miss UNANSWERED_MAX times this many tests: a false alarm would break connections."""
 FIRST_ATTEMPTS: Final = 5
 """How many attempts a starting speaker waits for."""
 BURST: Final = 64
@@ -51,7 +51,7 @@ class _Peer:
 
 
 class PeerTests:
-    """The tests of all other nodes. Ask those of take_due() at `wake_at`, and call answered() for each answer."""
+    """The tests of all other nodes. At `wake_at`, ask the nodes that take_due() returns. Pass each answer to answered()."""
 
     def __init__(self) -> None:
         self._peers: dict[NodeName, _Peer] = {}
@@ -96,7 +96,7 @@ class PeerTests:
 
     @property
     def is_settled(self) -> bool:
-        """Whether no first answer is imminent."""
+        """Whether every node has a verdict or has missed FIRST_ATTEMPTS tests, so that start-up need not wait longer."""
         return all(
             peer.verdict is not TunnelVerdict.UNTESTED or peer.unanswered > FIRST_ATTEMPTS for peer in self._peers.values()
         )

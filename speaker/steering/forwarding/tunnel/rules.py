@@ -17,7 +17,7 @@ from speaker.steering.forwarding.tunnel.layout import Layout
 
 NAME: Final = "metallb-py-tunnel"
 DELIVERY_LEASE_S: Final = DIRECT_RETURN_IDLE_S + IDLE_S
-"""It outlasts every drain. Until that ends, a node without a speaker gets its connections' packets, and new UDP flows."""
+"""Longer than any drain, during which a node without a speaker still gets its connections' packets, and new UDP flows."""
 DELIVERY: Final = Kind("netdev", 17470, DELIVERY_LEASE_S, 'type filter hook ingress device "lo" priority -20', NAME)
 MSS: Final = Kind("inet", 17471, RULES_LEASE_S, "type filter hook input priority -20", NAME)
 
@@ -31,12 +31,12 @@ _HEADERS: Final = {4: 40, 6: 60}
 def delivery(layout: Layout, index: int) -> Ruleset:
     """Render the rules for the frames that come out of the tunnel, and that the forwarding rules have left on this node.
 
-    Packets for external IPs are handed to a tc filter, which lets them arrive on their interface. That comes last because
+    Packets for external IPs go to a tc filter, which lets them arrive on their interface. Forwarding comes first, because
     recent kernels drop a packet at its fourth redirect. The kernel answers tests itself, so a node without a speaker does too.
     """
     own = layout.mac.hex(":")
     to_device = f'fwd to "{DEVICE}"'
-    rules = ["meta mark & 0 != @lease drop", f"ether daddr != {own} drop"]
+    rules = ["meta mark & 0 != @lease drop", f"ether daddr != {own} drop"]  # The first matches once the lease has expired.
     as_if_new = "meta pkttype set host meta mark set 0"  # The mark is that of the outer packet.
     for version, family in FAMILIES.items():
         arrivals = (arrival for arrival in layout.arrivals if arrival.addresses.first.version == version)
@@ -49,7 +49,7 @@ def delivery(layout: Layout, index: int) -> Ruleset:
         f"ether type {ASK:#x} ether type set {ANSWER:#x} ether daddr set ether saddr ether saddr set {own} {to_device}",
         f"ether type != {ANSWER:#x} drop",
     ]
-    chain = f"deliver-at-{index}"  # A chain cannot follow its device to a new index.
+    chain = f"deliver-at-{index}"  # A re-created device needs a new chain, so the name has its index.
     return Ruleset({chain: rules}, {chain: f'type filter hook ingress device "{DEVICE}" priority 0'})
 
 

@@ -23,8 +23,9 @@ BLOCKED: Final = f"no other node answers through the tunnel; open UDP port {PORT
 
 
 class Tunnel:
-    """Keep run() running, call follow() with each snapshot, and close `device` at the end. A new `state` calls `changed`.
+    """This node's end of the tunnel. It calls `changed` whenever its `state` changes.
 
+    Keep run() running, call follow() with each snapshot, and close `device` at the end.
     The start-up check ends with the first tests, after half a second at most. They need no memberlist, so a speaker knows
     which nodes it reaches before it joins.
     """
@@ -54,7 +55,7 @@ class Tunnel:
         before = self._world
         self._world = world
         self._started.set()
-        if world.cluster.config.broken_pools:  # Only the Services have the IPs of those.
+        if world.cluster.config.broken_pools:  # An invalid pool's IPs come from the Services, which `_inputs` lacks.
             self._inputs = ()
         if not self._inputs or world.cluster is not before.cluster or world.links is not before.links:
             self._wake.set()
@@ -71,7 +72,7 @@ class Tunnel:
                     await self._check()
                 if self._configure_at <= self._now():
                     await self._configure()
-                next_test_at = self._test() if self._end.index else math.inf
+                next_test_at = self._test() if self._end.index else math.inf  # The index is 0 until the device exists.
                 self._update_state()
                 if self._error or self._tests.is_settled:
                     self._check_done()
