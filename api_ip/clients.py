@@ -72,7 +72,7 @@ class StrandedClients:
         due = []
         for _ in range(min(len(self._queue), RESETS_PER_INTERVAL)):
             client, (expiry, attempts) = self._queue.popitem()
-            client_ip = ip_address(client[:-2])
+            client_ip = ip_address(client[:-2])  # Without the port.
             if now < expiry and is_remote_unicast(client_ip):
                 due.append(client)
                 if attempts > 1:

@@ -33,8 +33,9 @@ def clients(ip: IPAddress, port: int) -> list[Client]:
 
 
 async def try_connect(ip: IPAddress, port: int, timeout_s: float, interface: str = "") -> OSError | None:
-    """Return why a connection fails. An RST takes the place of the handshake's last ACK, so the API server logs nothing.
+    """Try a TCP handshake; return its error, or None if it works.
 
+    An RST takes the place of the handshake's last ACK, so the API server logs nothing.
     With `interface`, the kernel ignores the routes through other interfaces.
     """
     try:

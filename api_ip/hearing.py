@@ -12,7 +12,7 @@ from typing import Final
 from api_ip.heartbeat import INTERVAL_S
 
 REPLY_S: Final = 1.5 * INTERVAL_S
-"""Standbys reply at once to a deaf holder's heartbeat, and clients to its announcement. It reads that by its next heartbeat."""
+"""A holder that says it is deaf reads a reply within this time, if it can hear: standbys and clients reply at once."""
 
 
 class Hearing:

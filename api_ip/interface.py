@@ -18,7 +18,7 @@ from metallb_py.kernel.netlink.client import FAMILIES
 _IFF_RUNNING: Final = 0x40
 _IFF_NOARP: Final = 0x80
 _ARPHRD_ETHER: Final = 1
-_LOOPBACK: Final = 1
+_LOOPBACK_INDEX: Final = 1
 
 
 class Link(NamedTuple):
@@ -77,7 +77,7 @@ class Interface:
         if not mac:
             raise OSError(f"{self.name} is not an Ethernet interface with ARP")
         on_link = self._addresses(self.index)
-        on_loopback = self._addresses(_LOOPBACK)
+        on_loopback = self._addresses(_LOOPBACK_INDEX)
         bindings = [address for address in on_link + on_loopback if _packed(address) == self._ip.packed]
         own_addresses = [address for address in on_link if address not in bindings]
         source = next((_packed(address) for address in own_addresses if address.usable), None)
@@ -129,7 +129,7 @@ class Interface:
         return host_bits > 0 and int.from_bytes(packed) >> host_bits == int(self._ip) >> host_bits
 
     def _choose(self) -> int:
-        """A named interface that has become a port of a bridge receives nothing, so the IP follows the node's address then."""
+        """Return the index of the interface. A named one is passed over if it is a port of a bridge, which gets its frames."""
         if self._wanted:
             named = socket.if_nametoindex(self._wanted)
             if not read_link(named).master:

@@ -94,7 +94,7 @@ class Lan:
         return ndp.announcement(link.mac, link.source or self._ip.packed, self._ip)
 
     def _request(self, link: Snapshot) -> bytes | None:
-        """A DAD probe is unsuitable for IPv6: a host that is just adding the IP would give it up."""
+        """Return a frame that asks who has the IP. For IPv6 it is no DAD probe: a host just adding the IP would give it up."""
         if isinstance(self._ip, IPv4Address):
             return arp.probe(link.mac, self._ip)
         if not link.source:

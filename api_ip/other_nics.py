@@ -21,11 +21,11 @@ from metallb_py.kernel.packets import arp, bpf, sockets
 
 MAX_NICS: Final = 8
 INTRODUCE_S: Final = 0.9
-"""Sooner than a new standby sends its first probe."""
+"""The time between the heartbeats of each NIC. It is shorter than a new standby waits before its first probe."""
 
 
 class OtherNics:
-    """The other interfaces on which copies of heartbeats arrive, this node's own included. `stack` closes the socket."""
+    """This node's other interfaces on which copies of heartbeats arrive, even of its own. `stack` closes the socket."""
 
     def __init__(self, ip: IPv4Address, interface: Interface, stack: ExitStack) -> None:
         self.macs: dict[str, bytes] = {}  # By name; the one that was heard on longest ago comes first.
@@ -52,7 +52,7 @@ class OtherNics:
                     yield message, name in self._same_segment
 
     def confirm(self, copies: Iterable[Heartbeat]) -> None:
-        """Take what the IP's interface has received. If that includes a NIC's introduction, both are on one segment."""
+        """Take the copies that the IP's interface has received. A NIC whose heartbeat is among them is on its segment."""
         senders = {copy.mac for copy in copies if copy.state is State.OTHER_NIC}
         self._same_segment |= {name for name, mac in self.macs.items() if mac in senders}
 

@@ -45,22 +45,22 @@ class Rank:
     def __init__(self) -> None:
         self.cluster = UNKNOWN_CLUSTER
         self.reachability = Reachability()
-        self._certificate = Flaw.NONE
+        self._certificate_flaw = Flaw.NONE
         self._outsider = False
         self._first_cluster = UNKNOWN_CLUSTER  # That of the first holder that this process knew.
         self._members: dict[bytes, _Member] = {}
         self._contested_until = -inf
-        self._counted_at = -inf
+        self._count_complete_at = -inf
 
     @property
     def flaw(self) -> Flaw:
         """The worst of its flaws."""
         membership = Flaw.OTHER_CLUSTER if self._outsider else Flaw.NONE
-        return max(self._certificate, membership, self.reachability.flaw)
+        return max(self._certificate_flaw, membership, self.reachability.flaw)
 
     def on_certificate(self, flaw: Flaw, cluster: bytes) -> None:
         """Take what the local API server's certificate shows."""
-        self._certificate = flaw
+        self._certificate_flaw = flaw
         self.cluster = cluster
 
     def on_heartbeat(self, now: float, heartbeat: Heartbeat, *, holding: bool) -> None:
@@ -68,8 +68,8 @@ class Rank:
         self.reachability.on_heartbeat(now, heartbeat, holding=holding)
         flaw = heartbeat.flaw
         ready_holder = not holding and heartbeat.state is State.READY
-        # Another try must not take the IP from a holder that may be serving.
-        holder_keeps_ip = flaw <= self._certificate
+        # retry() lets a node that was unreachable compete again. That must not take the IP from a holder that may be serving.
+        holder_keeps_ip = flaw <= self._certificate_flaw
         holder_cannot_serve = flaw >= Flaw.CERTIFICATE_EXPIRED
         if ready_holder and (holder_keeps_ip or holder_cannot_serve):
             self.reachability.retry(now)
@@ -83,14 +83,14 @@ class Rank:
             self._members[heartbeat.mac] = _Member(heartbeat.cluster, flaw, now)
         elif self.contested(now) and len(self._members) < MAX_PEERS:
             self._members[heartbeat.mac] = _Member(heartbeat.cluster, flaw, now)
-            self._counted_at = now + COUNT_S
+            self._count_complete_at = now + COUNT_S
         # Between clusters of equal size, the IP stays where it is.
         if not holding and self._is_good_holder(heartbeat) and self._lead(now) == 0:
             self._outsider = heartbeat.cluster != self.cluster
 
     def _is_good_holder(self, heartbeat: Heartbeat) -> bool:
         """Return whether the sender serves the IP, and ranks no lower than this node would."""
-        if heartbeat.flaw > self._certificate or heartbeat.flaw >= Flaw.OTHER_CLUSTER:
+        if heartbeat.flaw > self._certificate_flaw or heartbeat.flaw >= Flaw.OTHER_CLUSTER:
             return False
         if heartbeat.state is State.RESUMING:
             # A holder that was alone serves in this state when it first hears a newcomer.
@@ -123,13 +123,16 @@ class Rank:
         return sorted(mac for mac, member in self._members.items() if member.cluster != self.cluster)
 
     def _other_cluster_may_serve(self) -> bool:
-        """Newcomers with worse flaws do not win by their number. The first cluster's clients may use a DNS name."""
+        """Return whether another cluster may win by its size: it had the IP first, or has a node with no worse flaw.
+
+        The first cluster's flaws may do no harm, because its clients may use a DNS name.
+        """
         rivals = [member for member in self._members.values() if member.cluster != self.cluster]
-        return any(rival.cluster == self._first_cluster or rival.flaw <= self._certificate for rival in rivals)
+        return any(rival.cluster == self._first_cluster or rival.flaw <= self._certificate_flaw for rival in rivals)
 
     def _lead(self, now: float) -> int:
         """Return how many more nodes this cluster has than any other; 0 until the count is complete."""
-        if now < self._counted_at:
+        if now < self._count_complete_at:
             return 0
         sizes = Counter(member.cluster for member in self._members.values())
         own_size = 1 + sizes.pop(self.cluster, 0)  # With this node.

@@ -60,10 +60,10 @@ class Reachability:
 
         NONE              nothing counts against it
         CANNOT_CONNECT    as a standby, it could not connect to a ready holder; this ends when it can
-        UNREACHABLE       as the holder, it failed WITNESSES nodes; retry() ends this after RETRY_S
+        UNREACHABLE       WITNESSES nodes agree that it was unreachable as the holder; retry() ends this after RETRY_S
         FAILS_BOTH_WAYS   it has both faults
 
-    A new connection to this node as the holder returns it to the first.
+    A new connection to this node as the holder returns it to NONE.
     """
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class Reachability:
     def on_failing(self, now: float, holder: Heartbeat) -> None:
         """Take note that this standby cannot connect to a ready holder."""
         self._disputed_until = now + COMPLAINT_S
-        # A holder that could not connect to its predecessor explains the failure. So the IP returns from broken standbys.
+        # If the holder could not connect to its own predecessor, blame it and not this node, so that the IP can move back.
         if holder.flaw not in {Flaw.CANNOT_CONNECT, Flaw.FAILS_BOTH_WAYS}:
             self._cannot_connect = True
 
@@ -114,7 +114,7 @@ class Reachability:
             holders_flaw = heartbeat.flaw
         if complains or holders_flaw >= Flaw.CANNOT_CONNECT:
             self._disputed_until = now + COMPLAINT_S
-        # If an unreachable holder complains about its successor, that is still the same fault.
+        # Record an unreachable holder too: if it later complains about its successor, that is not a new complaint.
         if complains or holders_flaw >= Flaw.UNREACHABLE:
             self._record(now, heartbeat.mac, about_this_node=complains and holding)
 

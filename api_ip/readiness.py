@@ -26,7 +26,7 @@ from metallb_py.kernel import local_http
 RECONNECT_S: Final = 60.0
 """A new connection picks up renewed credentials and certificates."""
 _ALIVE: Final = frozenset({HTTPStatus.OK, HTTPStatus.UNAUTHORIZED, HTTPStatus.TOO_MANY_REQUESTS})
-"""403 is missing because a starting API server answers with it."""
+"""The answers to /readyz that count as ready. 403 is missing because a starting API server answers with it."""
 
 
 class _Streams(NamedTuple):

@@ -130,11 +130,11 @@ class Daemon:
     async def _run_on(self, interface: Interface) -> None:
         """Take part in the election until the process stops, the MAC address changes, or the node's address has moved."""
         ip = self._settings.ip
-        first = interface.snapshot()
+        initial = interface.snapshot()
         self._reporter.status.interface = interface.name
         jitter = random.random()  # noqa: S311 - not a secret
-        bound = first.bound or self._reporter.status.holder
-        election = Election(first.mac, self._settings.timeout_s, jitter, monotonic(), bound=bound, rank=self._rank)
+        bound = initial.bound or self._reporter.status.holder
+        election = Election(initial.mac, self._settings.timeout_s, jitter, monotonic(), bound=bound, rank=self._rank)
         self._election = election
         with ExitStack() as stack:
             lan = Lan(ip, interface, stack)
@@ -143,7 +143,7 @@ class Daemon:
             stepped_at = -inf
             while True:
                 link = interface.snapshot()
-                if link.mac != first.mac:
+                if link.mac != initial.mac:
                     return
                 if link.displaced and interface.superseded():
                     if link.bound:
@@ -182,7 +182,8 @@ class Daemon:
 
     def _receive(self, now: float, election: Election, lan: Lan, other_nics: OtherNics | None) -> list[socket.socket]:
         """Report what has arrived; return the sockets to wait for."""
-        elsewhere = list(other_nics.heartbeats()) if other_nics else []  # First, or they could seem to be missing below.
+        # Read the other NICs first, or a heartbeat that arrives in between would seem to have missed the IP's interface.
+        elsewhere = list(other_nics.heartbeats()) if other_nics else []
         for mac in lan.answers():
             from_own_nic = other_nics is not None and mac in other_nics.macs.values()
             if not from_own_nic:

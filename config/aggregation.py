@@ -21,13 +21,13 @@ def without_host_route(config: Config, pool: Pool, labels: Mapping[str, str], ve
     of_pool = [advertisement for advertisement in config.bgp_advertisements if pool.name in advertisement.pools]
     applying = [advertisement for advertisement in of_pool if selects(advertisement.service_selectors, labels)]
     for version in sorted(versions):
-        exact = [advertisement for advertisement in applying if _length(advertisement, version) == _HOST_LENGTH[version]]
+        host_routed = [advertisement for advertisement in applying if _length(advertisement, version) == _HOST_LENGTH[version]]
         peers_with_host_route: set[PeerName] = set()
-        for advertisement in exact:
+        for advertisement in host_routed:
             peers_with_host_route |= _peers(advertisement, config)
         for advertisement in applying:
             peers_without_host_route = _peers(advertisement, config) - peers_with_host_route
-            if not exact or peers_without_host_route:
+            if not host_routed or peers_without_host_route:
                 length = _length(advertisement, version)
                 return (
                     f"BGPAdvertisement {advertisement.name} aggregates the IP of this Local Service to a /{length}, "

@@ -26,7 +26,7 @@ JSON_NAMES: Final[Mapping[type, str]] = {
 SCALARS: Final = frozenset({"boolean", "integer", "number"})
 SHOWN_MAX: Final = 80
 INT64_MIN: Final = -(2**63)
-"""Up to INT64_MAX, the range of an integer in the Kubernetes API, where the schema sets no narrower one."""
+"""An integer in the Kubernetes API lies between this and INT64_MAX, unless the schema sets a narrower range."""
 
 
 def show(value: object) -> str:

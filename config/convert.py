@@ -68,7 +68,7 @@ def _to_v1beta2(spec: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _to_v1beta1(spec: Mapping[str, Any]) -> dict[str, Any]:
-    return {"peerASN": 0, "peerAddress": "", **_shared(spec)}
+    return {"peerASN": 0, "peerAddress": "", **_shared(spec)}  # v1beta1 requires these two.
 
 
 def _shared(spec: Mapping[str, Any]) -> dict[str, Any]:
@@ -82,7 +82,7 @@ def _shared(spec: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _selector(selector: object) -> dict[str, Any]:
-    """Return the selector without empty fields; otherwise both versions write selectors alike."""
+    """Return the selector without empty fields. Apart from those, both versions write selectors alike."""
     if not isinstance(selector, Mapping):
         raise ConversionError("spec.nodeSelectors has an entry that is not an object")
     return {name: value for name, value in selector.items() if value}

@@ -90,7 +90,7 @@ def _inline(schema: Mapping[str, Any], definitions: Mapping[str, Any]) -> dict[s
 
 def _property(name: str, schema: Mapping[str, Any], definitions: Mapping[str, Any]) -> dict[str, Any]:
     if name in TYPE_META:
-        return {}
+        return {}  # structural() fills these in.
     extra = {"x-kubernetes-list-type": "atomic"} if name in ATOMIC_LISTS else {}
     return {**_inline(schema, definitions), **extra}
 

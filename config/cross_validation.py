@@ -112,7 +112,7 @@ class L2Validator:
 
     def __init__(self, context: ValidationContext, pools: Sequence[Pool]) -> None:
         self._pools = pools
-        # A daemon that refused the advertisement would withdraw all of its IPs.
+        # In a daemon (CHECK) an overlap is only a warning, because refusing the advertisement would withdraw all of its IPs.
         self._severity = Severity.WARNING if context.references is ReferencePolicy.CHECK else Severity.ERROR
 
     def findings(self, ref: ObjectRef, revision: L2Advertisement) -> Iterator[Finding]:

@@ -1,4 +1,4 @@
-"""The annotation that names the router through which the replies for an L2Advertisement's IPs leave."""
+"""Parses the annotation that names the router for an L2Advertisement's replies, and numbers their routing rules."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DEFAULT_PRIORITY: Final = 4700
 LAST_RESORT: Final = 32768
 """Added to the first priority, this puts a routing rule behind the main table."""
 LABEL: Final = "metallb-py"
-"""The last of the rules that are repeated at other priorities has no effect. It names this interface, for the next speaker."""
+"""A made-up interface name. A no-op rule with it marks our rules at other priorities, so that the next speaker finds them."""
 
 
 class ReturnPathNumbers(msgspec.Struct, frozen=True):
@@ -33,7 +33,7 @@ class ReturnPathNumbers(msgspec.Struct, frozen=True):
 
     @property
     def priorities(self) -> set[int]:
-        """A path's rules take three priorities and the last resort, and the reminder takes the fourth."""
+        """Three priorities for a path's rules, a fourth for a no-op rule that records a sysctl, and the last resort."""
         return {*range(self.priority, self.priority + 4), self.priority + LAST_RESORT}
 
 

@@ -27,7 +27,7 @@ STATUS_KINDS: Final = ("ServiceL2Status", "ServiceBGPStatus", "ConfigurationStat
 """Only the daemons write these, so they are sections of the index."""
 CONFIGURATION_KINDS: Final = tuple(kind for kind in KINDS.values() if kind.name not in STATUS_KINDS)
 
-Row = tuple[str, ...]
+Row = tuple[str, ...]  # One cell for each of HEADS.
 
 
 def files() -> dict[str, str]:

@@ -171,7 +171,7 @@ def parse_duration(text: str) -> float:
 
 
 LEGACY_PARTS: Final = 2
-LARGE_PARTS: Final = 4
+LARGE_PARTS: Final = 4  # The word "large" and three numbers.
 WILDCARD: Final = "*"
 COMMUNITY_REMEDY: Final = "use 65000:100 (two numbers up to 65535) or large:65000:1:2 (three numbers up to 4294967295)"
 COMMUNITY_MAX: Final = 64

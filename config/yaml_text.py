@@ -98,6 +98,7 @@ _INTEGER = re.compile(r"^[-+]?(?:0b[01_]+|0x[0-9a-fA-F_]+|0[0-7_]*|[1-9][0-9_]*)
 _FLOAT = re.compile(
     r"^(?:[-+]?(?:[0-9][0-9_]*\.[0-9_]*|\.[0-9][0-9_]*)(?:[eE][-+][0-9]+)?|[-+]?\.(?:inf|Inf|INF)|\.(?:nan|NaN|NAN))$"
 )
+# Replace PyYAML's patterns for plain scalars: no timestamps, and numbers without base 60.
 _LEFT_OUT = {f"{_TAG}{kind}" for kind in ("timestamp", "int", "float")}
 Loader.yaml_implicit_resolvers = {
     first: [(tag, pattern) for tag, pattern in known if tag not in _LEFT_OUT]

@@ -254,7 +254,7 @@ class AnnouncedConditions:
         """Update whether any speaker is running, and whether any node is eligible."""
         has_states = any(state.node for state in self._stores.node_stores.states.snapshot().values())
         self._site.any_state_seen |= has_states
-        # MetalLB's speakers have ConfigurationStates only since 0.15.3.
+        # Missing ConfigurationStates prove nothing until one was seen: MetalLB's speakers have them only since 0.15.3.
         would_have_states = self._site.any_state_seen
         shows_life = has_states or bool(self._claims.services)
         self._site.any_speaker_running = shows_life or not would_have_states
@@ -354,7 +354,7 @@ class AnnouncedConditions:
         if evidence.unverified or evidence.session_down:
             return condition_for(service, Facts(evidence=evidence, config=config))
 
-        # No Pod shows the rollout before the new one is created, nor between its readiness and its status objects.
+        # A recent rollout counts too: no Pod shows it until the new one is created, nor from its readiness until it reports.
         was_announced = current is not None and current.announced is not False
         lost_in_rollout = was_announced and self._site.rollout_seen_at >= unannounced_since - GRACE_S
         rollout_ends = unannounced_since + ROLLOUT_S

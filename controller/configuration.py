@@ -55,7 +55,7 @@ class Configuration:
     @property
     def problems(self) -> tuple[Problem, ...]:
         """All problems, including unusable pool IPs and dangling references."""
-        lasting = self._dangling if self._dangling_report_at is None else ()
+        lasting = self._dangling if self._dangling_report_at is None else ()  # Not during DANGLING_FOR_S.
         return (*self.compiled.problems, *self._quota_problems, *self._misspelled, *self._unusable, *lasting)
 
     def pools(self, *, resync: bool) -> Config | None:

@@ -65,7 +65,7 @@ class DecisionReporter:
         """Log a write that failed, or whose response was lost. A lasting rejection gets one Event."""
         self._unanswered[write.service] = write
         self._log.warning("status_write_failed", service=write.service, error=error.message, retry_in_s=round(retry_in_s, 2))
-        rejected = error.status not in {0, 429}  # An Event would not reach a server that is down or overloaded.
+        rejected = error.status not in {0, 429}  # An Event would not reach a server that is down (0) or overloaded (429).
         if rejected and retry_in_s >= LASTING_BACKOFF_S and write.service not in self._reported_rejections:
             self._reported_rejections.add(write.service)
             event = warning_events.write_failed(error.message)

@@ -131,7 +131,10 @@ class NodeStores(msgspec.Struct):
     _announcements_known: bool = False
 
     def take_facts(self, *, announcements_known: bool, resync: bool) -> Nodes | None:
-        """Return the facts about the nodes if they changed, or if `resync`; otherwise None."""
+        """Return the facts about the nodes if they changed, or if `resync`; otherwise None.
+
+        `announcements_known` says that all advertisements have been listed.
+        """
         changed_nodes = self.nodes.take_changed()
         changed_states = self.states.take_changed()
         changed = changed_nodes or changed_states or announcements_known != self._announcements_known
@@ -166,7 +169,7 @@ class NodeStores(msgspec.Struct):
         A Service loses such an IP. One node's report may be wrong, so it suffices only if the cluster has no other node.
         """
         reporters = Counter[IPAddress]()
-        common: dict[Network, frozenset[IPAddress]] = {}
+        common: dict[Network, frozenset[IPAddress]] = {}  # The gateways that all nodes of each subnet have.
         for node, gateways in self._gateways.items():
             reporters.update(gateways)
             for _, subnet in self._networks[node] or ():

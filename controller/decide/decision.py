@@ -96,6 +96,7 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
     """Return the AddressAssigned condition for a decision; `problem` is appended to its message.
 
     A Service that already had its IP before this controller ran gets no condition unless there is a problem.
+    `assumed` is the Service's status as it will be once our pending write has succeeded.
     """
     recorded = decision.recorded
     and_problem = f"; {problem}" if problem else ""
@@ -107,8 +108,8 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
         case Outcome.KEPT if decision.reason is Reason.AWAITS_POOL and decision.problem_event is not None:
             return AssignedCondition(True, condition_reason(decision.reason), decision.detail + and_problem)
         case Outcome.KEPT if decision.reason in {Reason.NO_POOLS, Reason.AWAITS_POOL}:
-            return assumed.condition
-        case Outcome.KEPT if assumed == recorded and not problem:
+            return assumed.condition  # The pool may be back soon.
+        case Outcome.KEPT if assumed == recorded and not problem:  # `recorded` has no condition, so neither has the Service.
             return None
         case Outcome.KEPT | Outcome.ASSIGNED:
             held = f'{format_ips(recorded.addresses)} from pool "{recorded.pool}"'
@@ -140,7 +141,7 @@ def format_ips(addresses: Iterable[IPAddress]) -> str:
 def leading_ips(message: str) -> tuple[IPAddress, ...]:
     """Return the IPs that format_ips() put at the start of a message, whatever words follow."""
     addresses = []
-    for word in message.split(maxsplit=2):
+    for word in message.split(maxsplit=2):  # A Service has at most two IPs.
         try:
             addresses.append(ip_address(word.removesuffix(",")))
         except ValueError:

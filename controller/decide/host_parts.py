@@ -25,7 +25,7 @@ def host_part_of(address: IPAddress) -> IPv6Address:
 
 
 def in_pools(host_part: IPAddress, pools: Iterable[Pool]) -> Iterator[IPv6Address]:
-    """Yield the pools' addresses with this host part. A range wider than a /64 offers its first, where allocation starts."""
+    """Yield the pools' addresses with this host part. Of a wider range only the first /64 counts: allocation starts there."""
     for pool in pools:
         for ips in pool.ranges:
             number = _prefix_of(ips.first) | int(host_part)

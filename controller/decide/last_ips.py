@@ -18,7 +18,7 @@ from controller.decide.ipam.ledger import Ledger
 from controller.decide.world import Service
 
 MAX_SERVICES: Final = 1000
-"""Limits the share of the ConfigMap that these IPs take, usually to an eighth."""
+"""With this limit, last IPs usually take at most an eighth of the retention ConfigMap."""
 
 
 class Last(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class LastIPs:
             self._forget(oldest, ledger)
 
     def note_user(self, service: Service, held: tuple[IPAddress, ...], ledger: Ledger) -> None:
-        """Forget what is outdated once an existing Service has these IPs. Those who shared them may still return."""
+        """Forget the entry of a Service that holds IPs. Unless it may share them, remove them from the other entries too."""
         if not held or not self._entries:
             return
         self._forget(service.key, ledger)

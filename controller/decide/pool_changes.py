@@ -13,10 +13,10 @@ import msgspec
 from config.model import AddressRange, Config, PoolName
 
 CONFIRM_S: Final = 5.0
-"""How long the installation must outlive the removal of a pool or range. Another pool may take the IPs over meanwhile."""
+"""The removal of a pool or range counts if metallb-py stays installed this long. Another pool may get the IPs meanwhile."""
 CHECK_S: Final = 0.2
-RECHECK_S: Final = 1.0
-"""How often to check the installation meanwhile, so that a CRD is missed even if it is recreated; and after a failed check."""
+"""How often to check the installation meanwhile, so that a deleted CRD is noticed even if it is soon recreated."""
+RECHECK_S: Final = 1.0  # The pause after a check that got no answer.
 ARRIVAL_S: Final = 600.0
 """A new configuration counts as complete this long after its last pool was created."""
 
@@ -48,7 +48,7 @@ class PoolChanges:
         self._pools: dict[PoolName, frozenset[AddressRange]] = {}
         self._arrived = frozenset[PoolName]() if arriving else None
         self._complete_at: float | None = None
-        self._confirmed_at: float | None = None
+        self._confirmed_at: float | None = None  # When the pending change of the pools will count as confirmed.
         self._check_at = 0.0
 
     @property
@@ -57,7 +57,7 @@ class PoolChanges:
         return Doubt(self._confirmed_at is not None, self._arrived)
 
     def observe(self, config: Config, now: float, *, missed: bool = False) -> None:
-        """Record the current pools. While pending Services have `missed` their pool, a new one may be the first of several."""
+        """Record the current pools. `missed`: a pending Service has lost its pool, so more may follow a new one."""
         before = self._pools
         self._pools = dict.fromkeys(config.broken_pools, frozenset[AddressRange]())
         self._pools |= {name: frozenset(pool.ranges) for name, pool in config.pools.items()}

@@ -60,7 +60,7 @@ class _Confirmed(msgspec.Struct, frozen=True):
         if self.version.isdecimal() and service.version.isdecimal():
             later = int(self.version) > int(service.version)
         else:
-            later = service.version == self.base
+            later = service.version == self.base  # The cache still has the version from before the write.
         return later and self.uid == service.uid
 
 
@@ -94,7 +94,7 @@ class Writes:
         self._cleared: set[IPAddress] = set()
 
     def known(self, service: Service) -> tuple[str, Recorded]:
-        """Return the latest known version of the Service, and its recorded addresses."""
+        """Return the latest known version of the Service, and what is recorded in that version."""
         confirmed = self._confirmed.get(service.key)
         if confirmed is not None and confirmed.is_newer_than(service):
             return confirmed.version, confirmed.recorded

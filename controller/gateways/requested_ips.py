@@ -43,7 +43,7 @@ class GatewayRequests:
         self.lb_class = lb_class
         self.gateway_ips: frozenset[IPAddress] = frozenset()
         """All IPs that Gateways request."""
-        self._allowed = frozenset(name.strip() for name in service_namespaces.split(","))
+        self._allowed_namespaces = frozenset(name.strip() for name in service_namespaces.split(","))
         self._services: dict[ServiceKey, Service] = {}
         self._by_gateway: defaultdict[str, set[ServiceKey]] = defaultdict(set)
         self._requests: dict[str, Request] = {}
@@ -86,8 +86,8 @@ class GatewayRequests:
         """Return the load balancers of a Gateway, the one that requests its addresses first.
 
         A Service outside the Gateway's namespace counts only in a namespace that the administrator allows. If the Gateway has
-        no other, one that already holds its IPs counts too: that gains it no IP, but retains them for its
-        recreation.
+        no other, one that already holds its IPs counts too. That Service gains no IP by it, but its IPs are retained
+        if it is deleted.
         """
         requester, _ = self._requests.get(gateway, NO_REQUEST)
         view = self.store.get(ObjectKey(gateway))
@@ -105,7 +105,7 @@ class GatewayRequests:
         A tenant's Gateways reserve no more IPs than its quota, and none in a pool that could not serve their Services.
         """
         pools = dict(config.pools)
-        requested_ips = Counter[str]()
+        ips_per_namespace = Counter[str]()
         for key, view in sorted(self.store.snapshot().items()):
             if view.deleting or not view.wanted:
                 continue
@@ -116,17 +116,17 @@ class GatewayRequests:
             if not serves_its_services:
                 continue
             namespace, _, _ = key.partition("/")
-            requested_ips[namespace] += len(view.wanted)
-            if namespace not in quotas or requested_ips[namespace] <= quotas[namespace]:
+            ips_per_namespace[namespace] += len(view.wanted)
+            if namespace not in quotas or ips_per_namespace[namespace] <= quotas[namespace]:
                 ranges = tuple(AddressRange(address, address) for address in view.wanted)
                 pools[pool.name] = replace(pool, reserved=(*pools[pool.name].reserved, *ranges))
-        if not requested_ips:
+        if not ips_per_namespace:
             return config
         return msgspec.structs.replace(config, pools=pools)
 
     def _namespaces(self, gateway: str) -> frozenset[str]:
         """Return the namespaces in which a Gateway's Service may be."""
-        return self._allowed | {gateway.partition("/")[0]}
+        return self._allowed_namespaces | {gateway.partition("/")[0]}
 
     def take_touched(self) -> frozenset[str]:
         """Return the Gateways whose condition may have to change since the last call."""

@@ -18,7 +18,7 @@ MATCH_NOTHING: Final = "metadata.name=-"
 
 
 async def is_rbac_ready(client: KubeClient, namespace: str) -> bool:
-    """Return whether the API server allows listing pools. A missing CRD counts as allowed.
+    """Return whether the API server allows listing pools, which all our Roles grant. A missing CRD counts as allowed.
 
     Raises:
         Unreachable: the server did not answer.
@@ -35,7 +35,7 @@ async def is_rbac_ready(client: KubeClient, namespace: str) -> bool:
 
 
 async def lacks_permission(client: KubeClient, namespace: str, retry: Callable[[], Awaitable[object]]) -> bool:
-    """Return whether our Role lacks permission for a request that was just denied. If not, `retry` has succeeded.
+    """Return whether our Role lacks permission for a request that was just denied. If not, `retry` has repeated it.
 
     Raises:
         KubeError: unknown, because the server rejects everything now, or the request failed in another way.

@@ -98,9 +98,9 @@ REFUSALS_BEFORE_LIST: Final = 3
 """A server that compacted its history may answer 500 instead of 410: after this many rejections, list."""
 
 _LIST_AFTER: Final = frozenset({Outcome.EXPIRED, Outcome.NO_SUCH_KIND, Outcome.FORBIDDEN})
-"""Outcomes that call for a new list. Clients that may list but not watch (speakers and Pods under MetalLB's own Roles) poll
-this way."""
-_REFUSED: Final = frozenset({Outcome.BUSY, Outcome.MALFORMED, Outcome.ENDED})
+"""Outcomes that call for a new list. A client that may list a kind but not watch it polls this way, as a speaker does for Pods
+under MetalLB's own Roles."""
+_REFUSED: Final = frozenset({Outcome.BUSY, Outcome.MALFORMED, Outcome.ENDED})  # They count towards REFUSALS_BEFORE_LIST.
 _FAILURES: Final[Mapping[type[KubeError], Outcome]] = {
     Gone: Outcome.EXPIRED,
     Unauthorized: Outcome.UNAUTHORIZED,
@@ -130,7 +130,7 @@ def next_step(
         if ended.outcome is Outcome.ENDED:
             return NextStep(Step.WATCH, 0.0, START)
     if ended.outcome is Outcome.ENDED and ended.events:
-        # Resume almost at once, except that some servers close after every event; the count of failures stays.
+        # Pause briefly, because some servers end the watch after every event. The count of failures stays.
         return NextStep(Step.WATCH, backoff.base_s * (1 + jitter), replace(record, refused=0, unreachable=0))
     if ended.outcome is Outcome.NO_CONNECTION:
         wait_s = backoff_s(backoff.base_s, backoff.unreachable_cap_s, record.unreachable, jitter)

@@ -35,7 +35,7 @@ class Freshness(msgspec.Struct, eq=False):
         return inf if self.last_seen_at is None else self.last_seen_at + self.watch_s + GRACE_S
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether a watch should have ended by now, and the cache could become stale before a new one does."""
+        """Return whether nothing has arrived for so long that the cache could become stale during one more watch."""
         return self.last_seen_at is not None and now > self.last_seen_at + max(self.watch_s, GRACE_S)
 
 

@@ -84,7 +84,7 @@ class _Reply(msgspec.Struct, frozen=True):
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Leaves it to a Racer how many attempts a connection gets."""
+    """Connects through a Racer, which makes several attempts side by side while an API server is known to be dead."""
 
     def __init__(self, racer: Racer) -> None:
         super().__init__(socket_factory=_socket)
@@ -327,7 +327,7 @@ class Transport:
                     self._stream_timeouts[timeout] = None
                     chunk = await anext(chunks, b"")
             except (aiohttp.ClientError, OSError) as error:
-                if timeout.expired() and timeout in self._stream_timeouts:
+                if timeout.expired() and timeout in self._stream_timeouts:  # It was silent, not ended by _end_streams().
                     self._end_streams()
                 raise Unreachable(
                     f"{request.method} {request.path}: the stream was interrupted: {_describe(error)}", phase="exchange"
@@ -352,7 +352,7 @@ class Transport:
                 timeout.reschedule(0.0)
 
     def _current_access(self) -> Access:
-        """Return the access for the next request, and leave the existing connections behind if they are of no use.
+        """Return the server and credentials for the next request. Make a new TLS context if it needs a new connection.
 
         The API server checks a connection's certificate at every request, so a new certificate needs new connections too.
         aiohttp pools connections by their TLS context, and closes those of an old context when they have been idle for 15 s.
@@ -393,10 +393,10 @@ def _fail_reader_on_close(response: aiohttp.ClientResponse) -> None:
 
 
 def _forget_callback(ended: asyncio.Future[None], callback: Callable[[asyncio.Future[None]], None]) -> None:
-    """Remove a callback from a connection, which may serve watches for months. One stays, so that asyncio logs no error."""
+    """Remove a callback from a connection, which may serve watches for months."""
     ended.remove_done_callback(callback)
     ended.remove_done_callback(_retrieve_error)
-    ended.add_done_callback(_retrieve_error)
+    ended.add_done_callback(_retrieve_error)  # Otherwise asyncio would log that its exception was never retrieved.
 
 
 def _retrieve_error(ended: asyncio.Future[None]) -> None:

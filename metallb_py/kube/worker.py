@@ -20,7 +20,7 @@ from metallb_py.kube.workqueue import K, QueueLimits, WorkQueue
 from metallb_py.status.daemon import PendingWrite
 from metallb_py.telemetry.log_protocol import Logger
 
-LOGGED_MAX: Final = 100
+LOGGED_MAX: Final = 100  # The most distinct errors that are logged between two successes.
 FINISH_S: Final = 1.0
 """Grace period at shutdown for an action that must not be left half done."""
 
@@ -44,7 +44,7 @@ class Worker(Generic[K]):
         self._log = log
         self._failure_event = failure_event
         """Log event name for failures; empty disables it. Each message is logged once between successes."""
-        self._failed = failed
+        self._failed = failed  # Gets the key, the error and the seconds until the retry.
         self._logged: set[str] = set()
         self._queue: WorkQueue[K] = WorkQueue(limits)
         self._tasks: dict[K, asyncio.Task[Exception | bool]] = {}

@@ -8,7 +8,7 @@ A key names anything that must be written in order. Each key has at most one req
 - Any other failure backs off only that key, honouring Retry-After. That includes 403: a starting API server denies everything,
   and admission policies deny single objects.
 
-A key whose write reverted another client's rests afterwards, and twice as long each time that it is needed again meanwhile.
+A write is "contested" if it reverts another client's. Its key then rests, and each such write in a row doubles the rest.
 
 A key that the queue knows is in one of five phases:
 
@@ -124,11 +124,11 @@ class WorkQueue(Generic[K]):
     def __init__(self, limits: QueueLimits) -> None:
         self._limits = limits
         self._items: dict[K, _Item] = {}
-        self._heap: list[tuple[float, int, K]] = []
+        self._heap: list[tuple[float, int, K]] = []  # An item's `at`, a sequence number that breaks ties, and its key.
         self._sequence = 0
         self._active = 0
         self._busy: set[K] = set()
-        self._held_until = 0.0
+        self._held_until = 0.0  # When the pause of the whole queue ends.
         self._connect_failures = 0
 
     def request(self, key: K, now: float, *, reset_backoff: bool = False) -> None:
@@ -164,7 +164,7 @@ class WorkQueue(Generic[K]):
         return None
 
     def wake_at(self) -> float | None:
-        """Return when take() may have something next; None while that needs a request, or the end of one."""
+        """Return when take() may next return a key; None if the queue is empty, or no more writes may run."""
         if not self._heap or self._active >= self._limits.concurrent:
             return None
         return max(self._heap[0][0], self._held_until)

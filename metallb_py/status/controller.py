@@ -52,8 +52,8 @@ class PreviousStatus(Struct, kw_only=True):
 
     addresses: Sequence[str]
     for_s: float
-    request: str = ""
-    awaited: Sequence[str] = ()
+    request: str = ""  # What the Service asked for when it lost them.
+    awaited: Sequence[str] = ()  # Those that it lost only because their pool disappeared.
 
 
 class LastStatus(Struct, kw_only=True):
@@ -79,10 +79,10 @@ class ControllerStatus(DaemonStatus, kw_only=True, tag="controller"):
     world: ControllerWorld | None = None
     plan: ControllerPlan | None = None
     problems: Sequence[Mapping[str, str]] | None = None
-    """Those of the configuration, as `lbctl check -o json` prints them."""
+    """The problems of the configuration, as `lbctl check -o json` prints them."""
     pending_writes: WriteQueue | None = None
-    """Those of the Services' statuses."""
+    """The pending writes of the Services' statuses."""
     pending_pool_removal: bool | None = None
     pending_pool_statuses: Sequence[str] | None = None
-    pending_remembered: Sequence[str] | None = None
+    pending_remembered: Sequence[str] | None = None  # The Services whose entry in the retention ConfigMap is outdated.
     failed_writes: Mapping[str, int] | None = None

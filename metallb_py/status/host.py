@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class InterfaceStatus(Struct, kw_only=True):
-    """The settings of an interface that can make it drop traffic. None could not be read."""
+    """The settings of an interface that can make it drop traffic. A setting is None if it could not be read."""
 
     mac: str
     carrier: bool

@@ -39,8 +39,8 @@ MAX_BUFFERED_BYTES: Final = 32 * 1024 * 1024
 """Limit on all buffered request bodies together; beyond it, the largest is dropped."""
 SMALL_BODY: Final = 64 * 1024
 SHUTDOWN_S: Final = 0.5
-LINGER_S: Final = 1.0
-NO_DESCRIPTORS_S: Final = 0.1
+LINGER_S: Final = 1.0  # How long a connection that we close may wait for the client to close too.
+NO_DESCRIPTORS_S: Final = 0.1  # The pause after accept() has failed.
 TLS_HANDSHAKE: Final = b"\x16"  # RFC 8446 section 5.1: the content type of a ClientHello.
 
 _PLAIN_HTTP_RESPONSE: Final = (

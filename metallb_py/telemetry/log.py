@@ -33,7 +33,7 @@ LEVELS: Final[Mapping[str, int]] = {
 }
 """The values of --log-level, from most to least verbose."""
 
-_NAMES: Final = {"warning": "warn", "critical": "error", "exception": "error"}
+_LEVEL_NAMES: Final = {"warning": "warn", "critical": "error", "exception": "error"}
 _SECRET: Final = re.compile(
     r"(passw(or)?d|secret([_-]?(key|data))?|token|authorization|(private|client)[_-]?key([_-]?data)?)$", re.IGNORECASE
 )
@@ -109,7 +109,7 @@ class _Sink:
         head = {
             "ts": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "mono": round(time.monotonic(), 6),
-            "level": _NAMES.get(level, level),
+            "level": _LEVEL_NAMES.get(level, level),
             "caller": caller,
             "component": self._component,
             "msg": self._plain(_BEARER.sub(REDACTED, message)),

@@ -142,7 +142,7 @@ class ServerCertificate:
         self._folder = folder
         self._clock = clock
         self._check_at = clock() + CHECK_INTERVAL_S
-        self._stamps = self._read_stamps()
+        self._stamps = self._read_stamps()  # The modification time and the inode of each file.
         self._context = None if folder is None else self._build()
 
     @property
@@ -162,7 +162,7 @@ class ServerCertificate:
                 try:
                     self._context = self._build()
                 except TlsError as error:
-                    self.problem = str(error)  # Perhaps half-written: keep the old marks, so that the next call tries again.
+                    self.problem = str(error)  # Perhaps half-written: keep the old stamps, so the next check tries again.
                 else:
                     self._stamps = stamps
                     self.problem = ""

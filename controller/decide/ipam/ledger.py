@@ -269,7 +269,7 @@ class Ledger:
                 continue
             if clash.port is not None:
                 return clash
-            all_others = set(self.users_of(address)) - {service, ignoring}
+            all_others = set(self.users_of(address)) - {service, ignoring}  # The rivals may be only a sample.
             return msgspec.structs.replace(clash, users=tuple(sorted(all_others)))
         return None
 

@@ -69,7 +69,7 @@ class ShareableAddresses(msgspec.Struct):
     """The index in `positions` at which to resume the search for a Service with these ports and
     backends. An earlier search found that such a Service cannot share any IP before it.
     For example, if port 80 is in use on the first 500 IPs, a search for port 80 starts at 500.
-    An entry ends with the version of the Service that searched, or edits would pile up port lists."""
+    The keys are weak, or each edit of a Service's ports would leave an entry behind."""
 
     def add(self, position: Position) -> None:
         """Add an IP that got its first user, so that other Services may share it."""

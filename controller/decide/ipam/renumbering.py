@@ -44,9 +44,9 @@ def with_same_host_part(
 
 
 def had_requested_host_part(request: Request, ledger: Ledger) -> bool:
-    """Return whether the Service has or had the host part that it requests, as far as is known in the same pool.
+    """Return whether the Service has or had the host part that it requests, in the pool that it requests it from.
 
-    An orphaned IP does not reveal its pool. So it counts unless the status or an earlier request names another one.
+    An orphaned IP does not reveal its pool. So it counts unless the status names another pool, or the request has changed.
     """
     pool = _pool_of_request(request, ledger)
     moves_between_pools = request.last_pool != pool and request.last_pool in ledger.pools
@@ -80,7 +80,7 @@ def _pool_of_request(request: Request, ledger: Ledger) -> PoolName | None:
 
 
 def refuse_retained_host_part(addresses: tuple[IPAddress, ...], request: Request, ledger: Ledger) -> Refusal | None:
-    """Return a Refusal if a requested IP succeeds one that is retained for another namespace under an old prefix."""
+    """Return a Refusal if a requested IP has the host part of an orphaned IP that is retained for another namespace."""
     for address in addresses:
         is_retained = ledger.is_host_part_retained_for_others(request.namespace, address)
         if is_retained and not had_requested_host_part(request, ledger):

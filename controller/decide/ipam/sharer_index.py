@@ -48,7 +48,7 @@ class SharerIndex(msgspec.Struct):
         """Return the users of these ports, and examples of the others. A Service that can share with them can with all."""
         rivals = {self.by_port[port] for port in sharing.ports if port in self.by_port}
         rivals.update(islice(self.same_pods, _EXAMPLES))
-        # One of the backends may be that of `sharing`.
+        # Take one backend more, because one of them may be that of `sharing`, which does not conflict.
         for same_backend in islice(self.by_backend.values(), _EXAMPLES + 1):
             rivals.update(islice(same_backend, _EXAMPLES))
         return rivals

@@ -100,8 +100,8 @@ def _with_stale_refusal(state: Pass) -> frozenset[ServiceKey]:
 
 def _refusal_may_be_stale(state: Pass, service: Service) -> bool:
     """Return whether the IPs that others have taken could change this Service's refusal."""
-    names_users = service.wanted_addresses or service.sharing.key
-    if names_users and state.ledger.changes.new_claimant:
+    refusal_names_users = service.wanted_addresses or service.sharing.key
+    if refusal_names_users and state.ledger.changes.new_claimant:
         return True
     if service.namespace in state.quotas and service.namespace in state.ledger.namespaces.changed:
         return True
