@@ -30,7 +30,7 @@ from metallb_py.kube.client import KubeClient
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """The result of the probes for doctor, and the IPs that no foreign host has. The rest is for one Service's explanation."""
+    """Doctor's `result`, and the `uncontested` IPs, which no foreign host has. The other fields are for `lbctl explain`."""
 
     result: CheckResult
     uncontested: frozenset[str]
@@ -63,7 +63,7 @@ async def run(client: KubeClient, facts: Facts, only: str | None = None) -> Prob
         else:
             probed += results_or_failure
     later = facts
-    if evaluate(facts, probed).findings:  # An IP that moves during its probe looks broken.
+    if evaluate(facts, probed).findings:  # Read again, because an IP that moves during its probe looks broken.
         later = await api.read(client, lb_namespace=facts.lb_namespace, namespace=facts.partial.name)
     return conclude(facts, later, probed, left_out)
 

@@ -55,7 +55,7 @@ class Distribution(StrEnum):
 
     @property
     def needs_registry(self) -> bool:
-        """Whether the manual has no other way for the image to the nodes."""
+        """Whether a registry is the only documented way to get the image onto its nodes."""
         return self in {Distribution.TALOS, Distribution.OPENSHIFT}
 
     @property
@@ -108,7 +108,7 @@ class Platform:
 
     @property
     def may_have_old_cilium(self) -> bool:
-        """Whether too little is known to rule that obstacle out. Cilium can also replace a kube-proxy that still runs."""
+        """Whether a Cilium older than CILIUM_MIN cannot be ruled out. It may replace even a kube-proxy that still runs."""
         is_known_to_be_new = self.cni_version is not None and self.cni_version >= CILIUM_MIN
         return (self.cni == CILIUM and not is_known_to_be_new) or not self.has_seen_pods
 

@@ -53,7 +53,7 @@ class RolloutWait:
                 print(format_message(line), file=sys.stderr, flush=True)
         self.awaited = awaited
         stalled = analysis.check(facts)
-        if stalled is None:  # A node is down.
+        if stalled is None:  # Unknown: with a node down, the check needs the DaemonSets' rollouts too.
             with suppress(Forbidden):
                 environment = Environment(rollouts=await rollout.read(client, namespace))
                 stalled = analysis.check(replace(facts, environment=environment))

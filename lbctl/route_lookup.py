@@ -1,4 +1,4 @@
-"""Turns the subject of `explain` or `probe` into a survey, and remembers why there is none."""
+"""Finds the Survey, the routes and Gateways on a request's path, for the subject of `explain` or `probe`; or why it cannot."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from metallb_py.kube.client import KubeClient
 class Lookup:
     """Looks up a URL, a route, a Gateway or the routes to a Service.
 
-    Create it before anything replaces the namespace in the options. `web_requests` is that of pod_ports.read.
+    Create it before collect.py fills in a default for `options.namespace`. `web_requests` is passed on to pod_ports.read().
     """
 
     def __init__(self, subject: Subject, options: argparse.Namespace, *, web_requests: bool) -> None:
@@ -32,7 +32,7 @@ class Lookup:
         self.not_found = ""
         """A sentence, if the object is known not to exist."""
         self.error = "following a request needs the API server; pass --kubeconfig, or name the ingress controller's Service"
-        """Why there is neither a survey nor that sentence."""
+        """The message to show if neither `survey` nor `not_found` is set."""
 
     async def read(self, client: KubeClient, facts: Facts) -> Facts:
         """Look up a subject that is no Service; return the facts with what its path needs."""

@@ -38,13 +38,12 @@ def main() -> int:
         "SLIPCOVER_EXCLUDE_LINES": "\n".join(settings["exclude"]),
     }
     status = pytest.main(sys.argv[1:])
-    found = Path(
-        os.environ["SLIPCOVER_COVERAGE_DIR"]
-    )  # Created by Slipcover's plugin, for the results of the pytest-xdist workers.
-    arguments = ("--merge", found / "merged.json", "--out", found / "all.json", "--branch", "--skip-covered")
+    # Slipcover's plugin creates this folder, for the results of the pytest-xdist workers.
+    results = Path(os.environ["SLIPCOVER_COVERAGE_DIR"])
+    arguments = ("--merge", results / "merged.json", "--out", results / "all.json", "--branch", "--skip-covered")
     threshold = f"--fail-under={settings['least-percent']}"
     report = subprocess.run([sys.executable, "-m", "slipcover", threshold, *arguments], check=False)
-    shutil.rmtree(found)
+    shutil.rmtree(results)
     if report.returncode:
         sys.stderr.write(f"Coverage of the I/O-free code is below {settings['least-percent']} %.\n")
     return status or report.returncode

@@ -97,7 +97,7 @@ class Segment:
     def events(self, node: str, event: str) -> list[dict[str, Any]]:
         """Return the lines of api-ip's log with this event."""
         lines = (self.directory / node / f"{PROGRAM}.log").read_text().split("\n")[:-1]
-        return [one for one in map(json.loads, lines) if one["msg"] == event]
+        return [line for line in map(json.loads, lines) if line["msg"] == event]
 
 
 @contextmanager

@@ -1,7 +1,7 @@
-"""Puts kube-apiserver's connections to nodes, Pods and Services under the guard of lab.network.guard.
+"""Sends kube-apiserver's connections to nodes, Pods and Services through a proxy in this process.
 
-Tests make up those addresses, and the guard sees only Python. So a server that shares the host's network gets a proxy in this
-process.
+Tests make up those addresses, so a server that shares the host's network must not really dial them. lab.network.guard stops
+such connections, but only those that Python makes.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class _Tunnel(socketserver.StreamRequestHandler):
             _carry(self.connection, remote)
 
 
-def _carry(one: socket.socket, other: socket.socket) -> None:
-    peers = {one: other, other: one}
+def _carry(client: socket.socket, remote: socket.socket) -> None:
+    peers = {client: remote, remote: client}
     while True:
         readable, _, _ = select.select(list(peers), [], [])
         for source in readable:

@@ -89,7 +89,7 @@ def running(listen: Sequence[Listen], state: Path, *flags: str) -> Iterator[Serv
         LabError: another server uses the directory.
         PrerequisiteError: the programs cannot be had.
     """
-    directory, logs = binaries.install(programs=binaries.API_SERVER), state / "logs"
+    programs_dir, logs = binaries.install(programs=binaries.API_SERVER), state / "logs"
     logs.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         lock = stack.enter_context((state / "lock").open("wb"))
@@ -97,7 +97,7 @@ def running(listen: Sequence[Listen], state: Path, *flags: str) -> Iterator[Serv
         sockets = [stack.enter_context(_bind_first(listen[0], state)), *(stack.enter_context(bind(e)) for e in listen[1:])]
         bound = [replace(entry, port=sock.getsockname()[1]) for entry, sock in zip(listen, sockets, strict=True)]
         own = next((entry for entry in bound if entry.netns), bound[0])
-        sockets.pop(bound.index(own)).close()
+        sockets.pop(bound.index(own)).close()  # kube-apiserver binds this address itself. The others are relayed.
 
         ca = control_plane.issue_keys(state, ("::1", *(entry.address for entry in listen))).certificate_path
         token, url = _admin_token(state), _url(_reachable(bound[0]))
@@ -111,7 +111,7 @@ def running(listen: Sequence[Listen], state: Path, *flags: str) -> Iterator[Serv
             [*control_plane.apiserver_command(own.address, own.port, etcd_url), *_ALONE, *egress_flags, *flags],
         )
         with own.entered():
-            programs = [stack.enter_context(_program(directory, command, state, lock)) for command in commands]
+            programs = [stack.enter_context(_program(programs_dir, command, state, lock)) for command in commands]
         yield Served(url, ca, token, kubeconfig, _reachable(own), sockets, programs, logs)
 
 

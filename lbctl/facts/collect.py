@@ -34,12 +34,12 @@ def run(
 
 
 def print_sources(facts: Facts, status: int, options: argparse.Namespace) -> None:
-    """Print the read failures and the cluster to standard error: beside text, or to explain an unknown result."""
+    """Print the read failures and the cluster's name to standard error. With JSON or YAML, only if the result is unknown."""
     if options.output not in {"text", "wide"} and status != EXIT_ERROR:
         return
     sys.stdout.flush()
     for failure in facts.read_failures:
-        if failure.crd_missing and options.pre:  # Expected before the installation.
+        if failure.crd_missing and options.pre:  # `doctor --pre` runs before the CRDs are installed.
             continue
         print(format_message(f"warning: cannot read {failure}"), file=sys.stderr)
     if facts.is_absent and not facts.read_failures and not options.pre:  # An uninstall has kept the pools.

@@ -72,7 +72,7 @@ async def query(client: KubeClient, facts: Facts) -> Facts:
     silent_nodes = set()
     for daemon, answer in zip(queried, answers, strict=True):
         if isinstance(answer, ReadFailure):
-            if daemon.pod not in in_transition:  # Such a Pod need not listen.
+            if daemon.pod not in in_transition:  # A Pod that is starting or stopping is not expected to answer.
                 failures.append(answer)
             if daemon.component == "speaker":
                 silent_nodes.add(daemon.node)

@@ -69,7 +69,7 @@ def parse_pod(pod: RawObject) -> PodInfo:
 
 
 async def read(client: KubeClient, facts: Facts, *, with_pods: bool = True) -> Facts:
-    """Return the facts with their environment. Listing all Pods is slow in a large cluster."""
+    """Return the facts with their environment. `with_pods=False` skips the list of all Pods, which can be slow."""
     read_failures: list[ReadFailure] = []
 
     async def config_map(namespace: str, name: str) -> ConfigMap | None:

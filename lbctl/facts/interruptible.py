@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
-    """Like asyncio.run(), whose own SIGINT handler may cancel a future in the middle of the callback that completes it."""
+    """Like asyncio.run(), but the loop handles SIGINT. The default handler may cancel a future while it is being completed."""
     in_main_thread = threading.current_thread() is threading.main_thread()
     handles_sigint = in_main_thread and callable(signal.getsignal(signal.SIGINT))
 

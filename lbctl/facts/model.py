@@ -65,7 +65,7 @@ class UnknownSections(ReadFailure):
 
 
 class Transition(StrEnum):
-    """What happens to a Pod in a rollout. A Pod that has crashed, or that Kubernetes cannot start, is in none."""
+    """What happens to a Pod in a rollout. A Pod that has crashed, or that Kubernetes cannot start, has NONE."""
 
     NONE = ""
     STARTING = "starting"
@@ -99,7 +99,7 @@ class Daemon:
     bgp_mode: str = ""
     """The value of METALLB_BGP_TYPE."""
     has_memberlist: bool = True
-    """False if its variables are known, and give memberlist no address."""
+    """False if its environment variables are known, and give memberlist no address."""
 
     @property
     def home(self) -> str:
@@ -125,7 +125,7 @@ class Daemon:
 def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
     """Return the flags of a command line. One without a value is "true", and the last occurrence wins."""
     flags = {}
-    for argument, following in pairwise((*arguments, "-")):
+    for argument, following in pairwise((*arguments, "-")):  # The "-" makes the end look like a further flag.
         name, equals, value = argument.partition("=")
         if not equals:
             value = "true" if following.startswith("-") else following
@@ -203,7 +203,7 @@ class Attempt(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PodPort:
-    """The port `number` of a Pod, to which a Service's `port`, such as 80/TCP, leads."""
+    """A Pod's port `number` behind a Service's `port`, such as 80/TCP, and the results of pod_ports.py's attempts on it."""
 
     port: str
     pod: str
@@ -215,7 +215,7 @@ class PodPort:
     may_be_filtered: bool = False
     """Whether a NetworkPolicy may be why the API server was refused."""
     only_https: bool = False
-    """Whether it has rejected a plain request, and answered one with TLS. Only the backends of routes get the second."""
+    """Whether it has rejected a plain request, and answered one with TLS. TLS is tried only on the backends of routes."""
     only_http: bool = False
     """Whether it has answered a TLS handshake without TLS. That is tried only where a controller may use TLS."""
     address: str = ""
@@ -368,7 +368,7 @@ class Facts:
 
     @property
     def runs_metallb(self) -> bool:
-        """Whether a speaker is MetalLB's. If an image may be either product, only ours has a /status or publishes subnets."""
+        """Whether a speaker is MetalLB's. If the image leaves that open, a /status or published subnets prove it ours."""
         speakers = self.daemons_of("speaker")
         if any(speaker.has_metallb_image for speaker in speakers):
             return True
@@ -470,7 +470,7 @@ class Facts:
         return {node: section for node, section in selected.items() if section is not None and section is not UNSET}
 
     def unreported(self, what: str, select: Callable[[SpeakerStatus], object]) -> list[str]:
-        """Return a message if some speakers have responded without a section, which `what` describes."""
+        """Return a message if some speakers have responded without the section that `select` picks and `what` describes."""
         nodes = sorted(node for node, status in self.speakers.items() if select(status) is None)
         return [f"{what}: no report from {join_limited(nodes, 5)}"] if nodes else []
 

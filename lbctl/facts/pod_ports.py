@@ -71,10 +71,10 @@ async def read(
     web_requests: bool = True,
     with_tls: bool = False,
 ) -> tuple[PodPort, ...]:
-    """Return what the user may find out about the Pods' side of a Service's ports.
+    """Try the Pods behind the ports of the Service `key`, as far as the user may; return a result for each Pod and port.
 
     Without `web_requests`, a web port too gets a request only if localhost has refused.
-    `used` has the numbers and names of a backend's ports. Otherwise all ports of an external IP are tried.
+    `used` has the numbers and names of the ports that routes use. If empty, all ports are tried, given an external IP.
     `with_tls` says that a route may use TLS to them, although their numbers and names do not suggest it.
     """
     service = facts.service(key)
@@ -86,7 +86,7 @@ async def read(
         ports = tuple(port for port in ports if port.port in used or port.name in used)
     ports = ports[:PORTS_MAX]
     pods_per_port = PODS_MAX * PORTS_MAX // max(1, len(ports))
-    backends = [backend for port in ports for backend in _in_turn(service, port, facts)[:pods_per_port]]
+    backends = [backend for port in ports for backend in _spread_over_nodes(service, port, facts)[:pods_per_port]]
     names = sorted({backend.pod for backend in backends})
     documents = await asyncio.gather(*(_pod(client, namespace, name) for name in names))
     pods = dict(zip(names, documents, strict=True))
@@ -98,6 +98,7 @@ async def read(
     ]
     tried = await asyncio.gather(*attempts)
     is_refused = any(result.on_ip is Attempt.REFUSED for result in tried)
+    # NetworkPolicies are read only if they may explain a refusal, or may see a node's IP in place of the client's.
     hides_clients = web_requests and not used and service.spec.external_traffic_policy != "Local"
     if not tried or not (is_refused or hides_clients):
         return tuple(tried)
@@ -133,7 +134,7 @@ async def read_routed(client: KubeClient, facts: Facts) -> Mapping[str, tuple[Po
     return dict(zip(keys, tried, strict=True))
 
 
-def _in_turn(service: Service, port: ServicePort, facts: Facts) -> list[_Backend]:
+def _spread_over_nodes(service: Service, port: ServicePort, facts: Facts) -> list[_Backend]:
     """Return the port's Pods, one of each node first. A dual-stack Pod counts once."""
     by_pod: dict[str, _Backend] = {}
     for backend in _backends(service, port, facts):
@@ -199,7 +200,7 @@ async def _try(
         result = replace(result, on_ip=plain.attempt)
         if result.on_ip is not Attempt.ACCEPTED:
             return replace(result, on_localhost=await on_localhost)
-        on_localhost.cancel()  # It would wait for a refusal.
+        on_localhost.cancel()  # The port works, and the port-forward would only wait for a refusal.
         await asyncio.wait([on_localhost])
         may_get_tls = with_tls or suggests_tls(port)
         if behind_route and (may_get_tls or not plain.understood):
@@ -219,11 +220,11 @@ async def _on_localhost(client: KubeClient, namespace: str, backend: _Backend) -
     except Forbidden:
         return Attempt.FORBIDDEN
     except KubeError as error:
-        return Attempt.REFUSED if _REFUSED in error.message and not _is_own_connection(error) else Attempt.NO_RESULT
+        return Attempt.REFUSED if _REFUSED in error.message and not _is_about_kubelet(error) else Attempt.NO_RESULT
     return Attempt.ACCEPTED
 
 
-def _is_own_connection(error: KubeError) -> bool:
+def _is_about_kubelet(error: KubeError) -> bool:
     """Return whether the error is about the way to the kubelet, and not about the connection inside the Pod."""
     return "forward" not in error.message or "no response from" in error.message
 
@@ -237,7 +238,7 @@ async def _on_ip(client: KubeClient, namespace: str, backend: _Backend, scheme: 
     except TimeoutError:
         return _Reply(Attempt.NO_RESULT)
     except KubeError as error:
-        if error.reason:  # The Pod's own error page has none.
+        if error.reason:  # The error is the API server's: the Pod's own error page has no reason.
             return _Reply(_from_proxy(error, backend), lacks_tls=any(words in error.message for words in _NOT_TLS))
         return _Reply(Attempt.ACCEPTED, error.status) if 300 <= error.status < 500 else _Reply(Attempt.NO_RESULT)
 
@@ -247,7 +248,7 @@ def _from_proxy(error: KubeError, backend: _Backend) -> Attempt:
     if isinstance(error, Forbidden):
         return Attempt.FORBIDDEN
     host = f"[{backend.address}]" if ":" in backend.address else backend.address
-    if _REFUSED in error.message and f" {host}:{backend.number}:" in error.message:  # It may have chosen the other IP family.
+    if _REFUSED in error.message and f" {host}:{backend.number}:" in error.message:  # The proxy may dial the other IP family.
         return Attempt.REFUSED
     connected = "dial" not in error.message and any(words in error.message for words in _NOT_HTTP)
     return Attempt.ACCEPTED if connected else Attempt.NO_RESULT

@@ -18,7 +18,7 @@ from metallb_py.telemetry.unix import short_path
 
 RUN_DIRECTORY = Path("/run/metallb")
 POD_SOCKET = Path("/dev/shm/controller.sock")  # noqa: S108 - Only the controller's Pod sees it.
-"""Where the manifests put the controller's socket. Its default path, in RUN_DIRECTORY, still names it."""
+"""Where the manifests put the controller's socket. In that Pod, the default path in RUN_DIRECTORY is mapped to this one."""
 TIMEOUT_S: Final = 3.0
 FAILURES: Final = (KubeError, OSError, ValueError, http.client.HTTPException)
 
@@ -86,11 +86,10 @@ def _in_lab(lab: Path) -> list[Path]:
 
 
 def default_sockets() -> list[Path]:
-    """Return the default sockets.
+    """Return the sockets to query if the command line names none.
 
-    Local daemons may belong to any cluster, so $KUBECONFIG rules out all but those of its own lab.
-
-    Port-forward needs a kubelet, which the nodes of `make lab` lack.
+    With $KUBECONFIG there are none, because local daemons may belong to another cluster. The exception is a kubeconfig of
+    `make lab`: its sockets are used, because its nodes lack the kubelet that a port-forward needs.
     """
     lab = Path(os.environ.get("METALLB_LAB", ".lab"))
     if kubeconfig := os.environ.get("KUBECONFIG"):

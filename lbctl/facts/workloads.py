@@ -134,7 +134,7 @@ class PersistentVolumeSpec(Volume, frozen=True, kw_only=True):
 
 
 class PersistentVolumeStatus(ApiStruct, frozen=True, kw_only=True):
-    """A Released volume still names its former claim."""
+    """The phase of a PersistentVolume. It is needed because a Released volume still names its former claim."""
 
     phase: str = ""
 

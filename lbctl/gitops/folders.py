@@ -23,7 +23,7 @@ KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomizati
 SUFFIXES: Final = frozenset({".yaml", ".yml", ".json"})
 TEMPLATE_SUFFIXES: Final = frozenset({".j2", ".jinja", ".jinja2", ".tpl", ".tmpl", ".gotmpl", ".tftpl", ".template"})
 PROGRAM_SUFFIXES: Final = frozenset({".tf", ".hcl", ".jsonnet", ".libsonnet", ".cue", ".nix", ".ts", ".py", ".go", ".sh"})
-"""Languages that may install a Helm chart. Such files are not parsed, only named if they mention MetalLB's."""
+"""Languages that may install a Helm chart. Such files are not parsed, only reported if they mention MetalLB's chart."""
 RESOURCES: Final = ("resources", "bases", "components")
 GENERATORS: Final = frozenset({"helmCharts", "configMapGenerator", "secretGenerator"})
 """Fields that can hold Helm values; lbctl.gitops.releases reads them."""
@@ -43,7 +43,7 @@ class File:
     named: bool = False
     """Whether the user named this very file."""
     unit: str = ""
-    """Empty for what the user named."""
+    """The folder of its unit; empty for the file or folder that the user named."""
     namespace: str = ""
     patched: tuple[patches.Patch, ...] = ()
     via: tuple[Path, ...] = ()
@@ -181,7 +181,7 @@ def _layers(folder: Path) -> list[tuple[Path, Mapping[str, Any]]]:
 
 
 def _alters_all(kustomization: Mapping[str, Any], *, is_component: bool) -> bool:
-    """Return whether a kustomization may change any object. So may a component that is remote, or has components."""
+    """Return whether a kustomization may change every object. A component that is remote, or nests others, is assumed to."""
     if is_component and (not kustomization or "components" in kustomization):
         return True
     return "commonAnnotations" in kustomization or not kustomization.keys() <= SUPPORTED | patches.FIELDS

@@ -36,7 +36,7 @@ class Target:
     name: str = ""
 
     def may_be(self, ref: ObjectRef) -> bool:
-        """Return whether an object may be among them. Kustomize takes regular expressions, which count as a match."""
+        """Return whether an object may be among them. A kind or name that is a regular expression is assumed to match."""
         pairs = ((self.kind, ref.kind), (self.name, ref.name))
         return all(pattern == actual for pattern, actual in pairs if _PLAIN_NAME.fullmatch(pattern))
 
@@ -78,7 +78,7 @@ def _of_entry(entry: Mapping[str, Any], patch: Any) -> Iterator[Patch]:
     name = at(entry, "target.name", ".*") if "target" in entry else reference(patch).name
     by_selector = at(entry, "target.labelSelector", "") or at(entry, "target.annotationSelector", "")
     if kind == "Kustomization" and by_selector:
-        return  # Selectors are not evaluated, and another application's namespace would be worse than none.
+        return  # Selectors are not evaluated, and the patch could give an unselected Kustomization a wrong namespace.
     if isinstance(patch, Mapping):
         yield Patch(kind, name, {"spec": at(patch, "spec", dict[str, Any]())})
     elif isinstance(patch, list):

@@ -32,7 +32,7 @@ _TYPICAL_VALUES: Final = frozenset({
     "recommended", "trafficSteering",
 })  # fmt: skip
 _DISTINCTIVE_VALUES: Final = frozenset({"speaker", "configInline", "frrk8s"})
-"""Those that other charts do not have."""
+"""The top-level keys of MetalLB's values that other charts do not have."""
 _SET_STEP: Final = re.compile(r"\[(\d{1,4})\]|((?:\\.|[^.\[\\])+)")
 """A list index or a key in the name of a `helm --set`."""
 _SET_DEPTH_MAX: Final = 30
@@ -69,7 +69,7 @@ class Release:
     files: set[Path] = field(default_factory=set)
     objects: set[tuple[str, str]] = field(default_factory=set)
     """The kind and name of other objects that hold its values."""
-    unread: list[str] = field(default_factory=list)
+    unread: list[str] = field(default_factory=list)  # The sources of values that could not be read.
     revision: int = 0
     """Its number, if it was read from Helm's Secret."""
     is_server_side: bool = False
@@ -86,7 +86,7 @@ class Release:
         return bool(self.subchart) or self.tool is Tool.UNKNOWN
 
     def add(self, values: Any, origin: str = "") -> None:
-        """Merge in a mapping, YAML text or file. `origin` names it if it cannot be read; None stands for a missing one."""
+        """Merge in a mapping, YAML text or file. If `values` is unreadable or None, list its `origin` in `unread` instead."""
         if isinstance(values, Path):
             self.files.add(real(values))
             origin = origin or str(values)
@@ -224,7 +224,7 @@ def _refers(entry: Any, document: Document) -> bool:
 
 
 def _values_from(entry: Mapping[str, Any], documents: Sequence[Document]) -> Path | str | None:
-    """Return the key of a ConfigMap or Secret that an entry of `valuesFrom` names, or the file that it is generated from."""
+    """Return the text that a `valuesFrom` entry names in a ConfigMap or Secret, or the file that it is generated from."""
     key = at(entry, "valuesKey", "values.yaml")
     is_secret = entry.get("kind") == "Secret"
     plain_field = "stringData" if is_secret else "data"

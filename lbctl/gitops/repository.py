@@ -47,7 +47,7 @@ def read(
     """Return the documents of files and folders, and what could not be read. `-` is standard input.
 
     Unless `recursive`, only what `kubectl apply` would read: no subfolders, templates or resources inside other documents.
-    `objects` matches the files whose problems matter wherever they are.
+    A file whose text matches `objects` counts as configuration, so its problems are reported even in a subfolder.
     """
     documents: list[Document] = []
     problems: list[FileProblem] = []
@@ -206,7 +206,7 @@ def _synced(documents: list[Document], kinds: Sequence[str]) -> Iterator[Documen
 
 
 def _variants(document: Document, syncs: Mapping[Path, list[Any]]) -> list[Document]:
-    """Return a document as each sync of the innermost synced folder around it deploys it."""
+    """Return a document as it is deployed by each Kustomization or Application that syncs the nearest folder around it."""
     ref = reference(document.value)
     where = real(document.unit or document.file)
     innermost = next((syncs[folder] for folder in (where, *where.parents) if folder in syncs), [])

@@ -22,7 +22,7 @@ from lbctl.gitops.repository import is_configuration
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """The resources of one unit, compiled `alone` and together with those of the others."""
+    """The resources of one unit, compiled `alone`, and in `compiled` together with those of the other units."""
 
     documents: Mapping[ObjectRef, list[Document]]
     context: ValidationContext

@@ -222,7 +222,7 @@ def _carries(peer: Peer, family: int) -> bool:
 
 
 def _may_replace(carrier: Peer, peer: Peer) -> bool:
-    """Return whether two BGPPeers look like one router's. Nothing says which addresses a router has, so its AS stands in."""
+    """Return whether `carrier` seems to reach the same router as `peer`, from its nodes. The AS and VRF identify a router."""
     same_network = carrier.peer_asn == peer.peer_asn and carrier.vrf == peer.vrf
     return same_network and carrier.node_selectors in {(), peer.node_selectors}
 

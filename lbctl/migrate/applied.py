@@ -24,7 +24,7 @@ LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _SET_BY_KUBERNETES: Final = (LAST_APPLIED, "deployment.kubernetes.io/revision", "deprecated.daemonset.template.generation")
 METALLBS_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "pod-lister")
 OUR_ROLE: Final = ObjectRef("Role", DEFAULT_NAMESPACE, "speaker")
-"""The rollback deletes it last, so it shows that the rollback is not finished."""
+"""The rollback deletes this Role last, so while it exists, the rollback is not finished."""
 _METALLBS_LEFTOVERS: Final = ("configmap/frr-startup", "rolebinding/pod-lister", "role/pod-lister")
 _WEBHOOKS: Final = "metallb-webhook-configuration"
 _OUR_ROLES: Final = ("fast-failover", "fast-failover-all-services", "gateways", "status-reader", "reader", "network-asker")
@@ -65,7 +65,7 @@ def switch(
 
 
 def finish(connection: Mapping[str, str]) -> list[str]:
-    """Return the last step. Its first line fails after a rollback, when MetalLB's speakers need their Role again."""
+    """Return the commands that clean up. The first fails unless the speakers are ours, because MetalLB's need their Role."""
     kubectl = _kubectl(connection)
     return [
         shell_text("{} get daemonset/speaker -n {} -o yaml | grep -q METALLB_BGP_STARTER", kubectl, DEFAULT_NAMESPACE),

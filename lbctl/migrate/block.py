@@ -1,6 +1,6 @@
 """The shell lines that a plan prints. Each run of indented lines can be pasted, and stops at its first failure.
 
-All other text is outside these runs, because zsh knows no comments at its prompt.
+Explanations are printed unindented between those runs, and not as shell comments, which zsh rejects at its prompt.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Block:
 
 
 def _chained(lines: Sequence[str]) -> Iterator[str]:
-    for line, following in pairwise([*lines, "#"]):
+    for line, following in pairwise([*lines, "#"]):  # The "#" keeps && off the last command.
         if line.startswith("#"):
             yield line.removeprefix("# ")
         else:

@@ -153,7 +153,7 @@ async def replaced_objects(credentials: Credentials) -> Objects:
 async def _pods(client: KubeClient, namespace: str) -> Objects:
     """Return the Pods of a namespace, and the names and images of all others.
 
-    An empty PodList comes first. Without the permission, that is missing too.
+    An empty PodList comes first, as a marker that all Pods could be listed. Without the permission, the result is empty.
     """
 
     def reduced(pod: RawObject) -> RawObject:

@@ -234,7 +234,7 @@ _COMMON_SET_UPS: Final = (
     affected.default_hold_times,
     affected.default_router_ids,
 )
-"""These find nearly every installation, so they are no reason to doubt a plan whose MetalLB version is unknown."""
+"""These match nearly every installation, so their rows are left out if an unknown version or BGP mode may rule them out."""
 
 
 def needs_services(speakers: Component) -> bool:

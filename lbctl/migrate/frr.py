@@ -28,7 +28,7 @@ def losses(documents: Sequence[Object], speakers: Component, *, by_helm: bool) -
             text = "raw FRR configuration is no longer applied"
             remedy = "move it to BGPPeers and BGPAdvertisements, or to the router"
             yield step(Section.PREREQUISITE, ref, "data", text, remedy, name="frr-configuration")
-        elif ref.kind == "FRRConfiguration" and not _is_generated(document) and not external:
+        elif ref.kind == "FRRConfiguration" and not _is_written_by_metallb(document) and not external:
             text = "its sessions and received routes go away with frr-k8s; metallb-py does not read FRRConfigurations"
             remedy = "replace it with BGPPeers and static routes, or install frr-k8s separately"
             yield step(Section.PREREQUISITE, ref, "", text, remedy, name="frr-configuration")
@@ -66,7 +66,7 @@ def _is_external(speakers: Component, *, by_helm: bool) -> bool:
 
 
 def bfd_ports(documents: Sequence[Object], speakers: Component, *, by_helm: bool) -> Iterator[Step]:
-    """Yield the peers that lose BFD, because frr-k8s stays on a migrated node. With Helm, a bundled one does not."""
+    """Yield the peers that lose BFD because frr-k8s stays on a migrated node. With Helm, a bundled frr-k8s does not stay."""
     external = _is_external(speakers, by_helm=by_helm)
     removed_by_helm = by_helm and not external
     if speakers.bgp_mode != FRR_K8S or removed_by_helm:
@@ -96,7 +96,7 @@ def leftovers(speakers: Component, *, by_helm: bool) -> Iterator[Step]:
         yield step(Section.AFTER, speakers.ref, "", text, remedy)
 
 
-def _is_generated(configuration: Object) -> bool:
+def _is_written_by_metallb(configuration: Object) -> bool:
     node = at(configuration, "spec.nodeSelector.matchLabels", dict[str, Any]()).get("kubernetes.io/hostname")
     return reference(configuration).name == f"metallb-{node}"
 

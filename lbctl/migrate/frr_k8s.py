@@ -64,10 +64,10 @@ class Handover:
         yield from self._orphan("speaker")
         yield self._disown("speaker")
         yield from rollback or ["# Now revert the release, and wait until the speakers' DaemonSet is back."]
-        # One of them is the webhook that admits FRRConfigurations.
+        # Wait for the release's Deployments, because one of them is the webhook that admits FRRConfigurations.
         yield shell_text("{} rollout status deployment -l {}={}", self._kubectl(), INSTANCE, self.release)
         yield EACH_NODE
-        # A bundled frr-k8s starts again, because with BFD our speaker held the ports that its bfdd needs.
+        # A bundled frr-k8s is restarted too, because with BFD our speaker held the ports that its bfdd needs.
         components = "speaker" if self.external_namespace else "speaker,frr-k8s"
         yield shell_text("{} delete pod -l {} {}", self._kubectl(), f"{COMPONENT} in ({components})", ON_NODE)
         yield "# Repeat this until the node's sessions are up, and PfxSnt counts their prefixes:"

@@ -26,7 +26,7 @@ CHART: Final = f"charts/{OUR_CHART}"
 INSTALL_GUIDE: Final = "docs/how-to/helm.md"
 CONFIRM: Final = "migration.confirm"
 CONFIRMED_STEPS: Final = ("frr-configuration", "bgp-outage", "pruning")
-"""The prerequisites that this value accepts, as it does in the chart."""
+"""The prerequisites that count as accepted if the Helm value CONFIRM is true, as they do in the chart."""
 RELEASE_NAME: Final = "meta.helm.sh/release-name"
 FLUX_NAMESPACE: Final = "helm.toolkit.fluxcd.io/namespace"
 WEBHOOK_SECRET: Final = "metallb-webhook-cert"  # noqa: S105 - Only its name.
@@ -225,7 +225,7 @@ def upgrade(
     if release.tool is Tool.K3S:
         steps.insert(0, shell_text("kubectl {}", [*words_for("kubectl", connection), *manager.disown(release)]))
         command = []
-    revision = str(release.revision or "REVISION")  # Without one, a second attempt would return to metallb-py.
+    revision = str(release.revision or "REVISION")  # A second rollback without a number would return to metallb-py.
     rollback = ["helm", "rollback", release.name, revision, "--namespace", release.namespace, *words_for("helm", connection)]
     return replace(plain, command=command, rollback=rollback, steps=steps, rollback_steps=[shell_text("{}", rollback + force)])
 
@@ -240,7 +240,7 @@ def way_back(revision: Release, objects: Sequence[Mapping[str, Any]], connection
 
 
 def _runs_helm(release: Release) -> bool:
-    """Return whether the user runs Helm. A HelmChart's release is an ordinary one, once it has been taken away from that."""
+    """Return whether the user runs Helm. That includes a deployed k3s release, which the plan detaches from its HelmChart."""
     return release.tool is Tool.HELM or (release.tool is Tool.K3S and bool(release.revision))
 
 

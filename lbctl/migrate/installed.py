@@ -18,7 +18,7 @@ Version = tuple[int, ...]
 COMPONENTS: Final = ("speaker", "controller")
 VERSION: Final = re.compile(r"(?P<range>[~^])?v?0\.(?P<minor>\d{1,4})(?:\.(?P<patch>\d{1,4})|\.[xX*])?(?:[-+@].*)?")
 """MetalLB's versions start with 0. Others are those of a distributor, such as OpenShift or Bitnami's chart."""
-LAST_PATCH: Final = {13: 12, 14: 9, 15: 3, 16: 2}
+LAST_PATCH: Final = {13: 12, 14: 9, 15: 3, 16: 2}  # The newest patch release of each minor version 0.N.
 STANDARD_FLAGS: Final = frozenset({"port", "log-level", "health-probe-port"})
 """Flags that our manifests also set, or that affect neither allocation nor announcement."""
 STOCK_ARGUMENTS: Final = frozenset({"--tls-min-version=VersionTLS12"})
@@ -94,7 +94,7 @@ def components(documents: Sequence[Mapping[str, Any]]) -> Iterator[Component]:
 
 
 def _is_metallb(container: Mapping[str, Any]) -> bool:
-    """frr-k8s, ingress-nginx and many others also call their container "controller"."""
+    """Return whether a container is MetalLB's or ours. Its name is not enough: many products have a "controller"."""
     image = at(container, "image", "")
     if FRR_K8S in image:
         return False

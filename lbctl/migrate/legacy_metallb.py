@@ -138,19 +138,24 @@ def _convert_config(old: FieldReader, writer: ResourceWriter) -> None:
 
 
 def _pool(
-    pool: FieldReader, name: str, writer: ResourceWriter, more: Mapping[str, Any], advertisements: str, names: Mapping[str, str]
+    pool: FieldReader,
+    name: str,
+    writer: ResourceWriter,
+    pool_fields: Mapping[str, Any],
+    advertisements_key: str,
+    renames: Mapping[str, str],
 ) -> None:
     protocol = pool.get("protocol", "")
-    written = writer.pool(name, pool.strings("addresses"), **more)
+    written = writer.pool(name, pool.strings("addresses"), **pool_fields)
     if written != name:
         pool.warn("name", f"the pool was renamed to {written}", f"update Services that request pool {name}", "renamed")
-    copied = [advertisement.fields(names) for advertisement in pool.each(advertisements)]
+    copied = [advertisement.fields(renames) for advertisement in pool.each(advertisements_key)]
     if protocol == "bgp":
         for fields in copied or [{}]:
             writer.add("BGPAdvertisement", written, {"ipAddressPools": [written], **fields})
     elif protocol == "layer2":
         if copied:
-            pool.skip(advertisements, "has no effect in a layer 2 pool")
+            pool.skip(advertisements_key, "has no effect in a layer 2 pool")
         writer.add("L2Advertisement", written, {"ipAddressPools": [written]})
     else:
         remedy = f"use one of {', '.join(PROTOCOLS)}; the pool has no advertisement yet"

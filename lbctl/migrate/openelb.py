@@ -15,7 +15,7 @@ from lbctl.migrate.writing import ResourceWriter, seconds, selectors
 
 GROUPS: Final = ("network.kubesphere.io/", "network.openelb.io/")
 KINDS: Final = ("Eip", "BgpConf", "BgpPeer")
-"""KubeSphere keeps its network policies and the Pods' IP pools in the same group."""
+"""The kinds to convert. The group alone is not enough: KubeSphere also has network policies and Pod IP pools in it."""
 DEFAULT: Final = "eip.openelb.kubesphere.io/is-default-eip"
 REACH: Final = "can_reach:"
 PORT: Final = 179
@@ -31,17 +31,17 @@ def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[Field
     for pool in by_kind(documents, "Eip"):
         _pool(pool, writer)
         yield pool
-    ours: dict[str, Any] = {}
-    for side in by_kind(documents, "BgpConf"):
-        spec = side.inner("spec")
+    local_settings: dict[str, Any] = {}
+    for bgp_conf in by_kind(documents, "BgpConf"):
+        spec = bgp_conf.inner("spec")
         if spec.get("listenPort", 0) > 0:
             spec.warn("listenPort", "speakers never listen for BGP", "let the nodes connect to the routers")
-        if ours:
+        if local_settings:
             spec.warn("", "replaces an earlier BgpConf for all peers", "check myASN and routerID of each BGPPeer")
-        ours = {"myASN": spec.get("as", 0), "routerID": spec.get("routerId", "") or spec.get("routerID", "")}
-        yield side
+        local_settings = {"myASN": spec.get("as", 0), "routerID": spec.get("routerId", "") or spec.get("routerID", "")}
+        yield bgp_conf
     for peer in by_kind(documents, "BgpPeer"):
-        _peer(peer, ours, writer)
+        _peer(peer, local_settings, writer)
         yield peer
 
 
@@ -79,7 +79,7 @@ def _pool(pool: FieldReader, writer: ResourceWriter) -> None:
     writer.add("L2Advertisement", name, advertisement | {"interfaces": [interface] if interface else []})
 
 
-def _peer(peer: FieldReader, ours: dict[str, Any], writer: ResourceWriter) -> None:
+def _peer(peer: FieldReader, local_settings: dict[str, Any], writer: ResourceWriter) -> None:
     spec = peer.inner("spec")
     conf = spec.inner("conf")
     hops = spec.inner("ebgpMultihop")
@@ -88,7 +88,7 @@ def _peer(peer: FieldReader, ours: dict[str, Any], writer: ResourceWriter) -> No
     transport = spec.inner("transport")
     port = transport.get("remotePort", PORT)
     session = {
-        **ours,
+        **local_settings,
         "peerASN": conf.get("peerAs", 0) or conf.get("peerAS", 0),
         "peerAddress": conf.get("neighborAddress", ""),
         "peerPort": port if port != PORT else None,

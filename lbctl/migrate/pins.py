@@ -20,7 +20,7 @@ from lbctl.migrate import services
 from lbctl.migrate.convert import Converted
 
 _STILL_READ: Final = (services.ADDRESSES, "metallb.universe.tf/loadBalancerIPs", "loadBalancerIP")
-"""Requests that need no other name, but do need a pool."""
+"""The keys that metallb-py reads as they are. They need no renaming, but their IPs must be in a pool."""
 _KEYS: Final = "|".join(map(re.escape, (*services.EQUIVALENTS, *_STILL_READ)))
 _SETTING: Final = re.compile(
     rf"""
@@ -89,7 +89,7 @@ def _renamed(key: str, value: str) -> Finding:
 
 
 def _outside_pools(key: str, value: str, conversion: Converted) -> Iterator[Finding]:
-    """kube-vip, for one, serves any IP that a Service requests."""
+    """Warn of requested IPs that are in no converted pool. kube-vip, for one, serves any IP that a Service requests."""
     for entry in value.split(","):
         try:
             ip = ip_address(entry.strip())
@@ -103,7 +103,7 @@ def _outside_pools(key: str, value: str, conversion: Converted) -> Iterator[Find
 
 
 def _of_cilium_gateway(document: Document) -> Iterator[FileProblem]:
-    """Cilium passes a Gateway's addresses to its Service in an annotation of its own."""
+    """Warn of a Cilium Gateway with addresses. Cilium passes them to its Service in an annotation that we do not read."""
     ref = reference(document.value)
     if ref.kind != "Gateway" or at(document.value, "spec.gatewayClassName", "") != "cilium":
         return

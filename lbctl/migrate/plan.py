@@ -76,7 +76,7 @@ class Plan:
 
 
 def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NOTHING_STATED) -> Plan | None:
-    """Return the plan; None if nothing concerns MetalLB. With `everything`, what is not among the documents does not exist."""
+    """Return the plan; None if nothing concerns MetalLB. `everything` says that the documents are all that a cluster has."""
     releases = helm.releases(documents)
     of_known_tools = [release for release in releases if release.tool is not Tool.UNKNOWN]
     pending = [release for release in of_known_tools if not release.migrated]
@@ -134,7 +134,7 @@ def _is_metallbs_speaker(document: Object) -> bool:
 
 
 def _pod_images(objects: Sequence[Object]) -> platforms.PodImages | None:
-    """Return None unless the Pods of a cluster were listed."""
+    """Return each Pod's name and images; None without the marker PodList, which shows that all Pods were listed."""
     if {"kind": "PodList"} not in objects:
         return None
     pods = []

@@ -30,7 +30,7 @@ class Stage(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The speakers' DaemonSet, which shows the direction, and what has not followed it yet."""
+    """A migration or rollback. The speakers' DaemonSet shows which it is, and `remains` describes what is unfinished."""
 
     stage: Stage
     daemon_set: Object
@@ -69,7 +69,7 @@ def find(objects: Sequence[Object], *, has_metallbs_revision: bool) -> Progress 
     daemon_sets = [(document, part) for document in objects for part in components([document]) if part.name == "speaker"]
     if not daemon_sets:
         return None
-    daemon_set, speakers = max(daemon_sets, key=lambda pair: pair[1].ours)
+    daemon_set, speakers = max(daemon_sets, key=lambda pair: pair[1].ours)  # Ours, if both products have one.
     old_nodes = set()
     pending_pods = []
     for pod in objects:
@@ -77,7 +77,7 @@ def find(objects: Sequence[Object], *, has_metallbs_revision: bool) -> Progress 
         if reference(pod).kind != "Pod" or has_ended:
             continue
         for component in components([{"kind": "DaemonSet", "spec": {"template": pod}}]):
-            # Our controller's image may have any name in a mirror, but MetalLB's manifests and chart set no such variable.
+            # Our controller's image may have any name in a mirror, but MetalLB's never has METALLB_NAMESPACE set.
             is_ours = component.ours or (speakers.ours and "METALLB_NAMESPACE" in component.environment)
             if is_ours != speakers.ours:
                 old_nodes.add(at(pod, "spec.nodeName", "no node"))

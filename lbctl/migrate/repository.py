@@ -24,7 +24,7 @@ _SIGNS: Final = (
     r"(?:purelb|network\.kubesphere|network\.openelb)\.io/v\d",
     r"(?:cidr|range)-global:",
 )
-"""If a file with one of these cannot be parsed or is patched, the user must hear of it."""
+"""Patterns that mark a file as a load balancer's configuration. If it is patched or cannot be parsed, that is reported."""
 
 
 def convert(names: Sequence[str], namespace: str) -> tuple[Converted, list[FileProblem]]:
@@ -91,7 +91,7 @@ def _variants(documents: Sequence[Document]) -> Iterator[FileProblem]:
 
 def _located(notes: Sequence[Problem], sources: Sequence[Document]) -> Iterator[FileProblem]:
     by_reference = {reference(document.value): document for document in sources}
-    for document in filter(_is_configuration, sources):  # It wins over other documents without a name, such as Helm values.
+    for document in filter(_is_configuration, sources):  # It wins over Helm values with the same empty reference.
         by_reference[reference(document.value)] = document
     by_note = {}  # Services in different folders often have the same name.
     for document in sources:
@@ -116,8 +116,7 @@ def _with_inline_configs(documents: Sequence[Document]) -> list[Document]:
         source = release.source
         converted_anyway = _is_configuration(source)
         if not converted_anyway:
-            sources = [
-                document for document in sources if real(document.file) not in release.files
-            ]  # The release has merged them.
+            # Drop the release's values files, because `inline` is already merged from them.
+            sources = [document for document in sources if real(document.file) not in release.files]
             sources.append(Document(source.file, {"configInline": inline}, source.line, unit=source.unit))
     return sources

@@ -22,9 +22,9 @@ HELM_FLAGS: Final = {
 }
 """Helm's names for the flags of kubectl and lbctl. It has none for the others."""
 _IN_BACKTICKS: Final = re.compile(r"`(?:kubectl|helm|lbctl) [^`]*`?")
-"""A message that was cut may lack the second one. One that shows a user's text may have a stray one."""
+"""A command in backticks. The closing one is optional, because the message may have been cut."""
 _PROGRAM: Final = re.compile(r"""(?:^`|&& |; |\| |\$\()(?P<name>kubectl|helm|lbctl)(?= )|"'"|'[^']*'?""")
-"""The start of a command, or else a quoted value, in which nothing is one."""
+"""The start of a command. A quoted value matches too, without `name`, so that its text is never taken for a command."""
 _NEEDS_NO_CLUSTER: Final = re.compile(
     r"lbctl (--help|check|completion|generate|migrate convert|explain LB\d)|kubectl kustomize|helm template"
 )

@@ -15,7 +15,7 @@ from lbctl.output.formats import terminal_width, wrap
 COLOURS: Final = {"OK": "green", "WARN": "yellow", "UNKNOWN": "yellow", "FAIL": "red"}
 _update: Final[ContextVar[Callable[[str], None] | None]] = ContextVar("update", default=None)
 _OWN_CONTROLS: Final = re.compile(rf"(\n|\x1b\[3[123]m(?:{'|'.join(COLOURS)})\x1b\[0m)")
-"""All that lbctl itself needs: the end of a line, and the result of colour_status()."""
+"""The only control sequences that pass unescaped: the end of a line, and the result of colour_status()."""
 
 
 class _Terminal:
@@ -39,12 +39,12 @@ class _Terminal:
 
 def _printable(text: str) -> str:
     parts = _OWN_CONTROLS.split(text)
-    parts[::2] = map(escape, parts[::2])
+    parts[::2] = map(escape, parts[::2])  # The odd parts are the matches of _OWN_CONTROLS.
     return "".join(parts)
 
 
 def _printable_and_wrapped(text: str) -> str:
-    """Standard error has only prose, whereas a line of standard output may be JSON, or a table's row."""
+    """Escape and wrap text for standard error. Standard output is not wrapped, because it may be JSON or a table."""
     return "\n".join(wrap(escape(line), terminal_width()) for line in text.split("\n"))
 
 
@@ -91,14 +91,14 @@ def progress(message: str) -> Iterator[Callable[[str], None]]:
 
     spinner = Spinner("line", Text(sanitize(message)))
     console = Console(file=getattr(sys.stderr, "unguarded", sys.stderr))
-    both = sys.stdout.isatty()
+    stdout_too = sys.stdout.isatty()
     # Live replaces the streams with its own, which must be guarded too.
-    with Live(spinner, console=console, transient=True, redirect_stdout=both), _guarding(stdout=both, stderr=True):
-        shown = _update.set(lambda text: spinner.update(text=Text(sanitize(text))))
+    with Live(spinner, console=console, transient=True, redirect_stdout=stdout_too), _guarding(stdout=stdout_too, stderr=True):
+        token = _update.set(lambda text: spinner.update(text=Text(sanitize(text))))
         try:
             yield report_progress
         finally:
-            _update.reset(shown)
+            _update.reset(token)
 
 
 def report_progress(message: str) -> None:

@@ -75,7 +75,7 @@ class Controller:
 
 
 def controller_of(entry: Entry, routing: Routing, facts: Facts) -> Controller:
-    """Return the controller. No field links a class to a Service, so without an address this takes the only one that fits."""
+    """Return an entry's controller. No field links a class to a Service, so without an address it is guessed by name."""
     if isinstance(entry, IngressRoute):
         instances = traefiks_of(entry, routing, facts)
         by_key = {service.key: service for instance in instances for service in instance.services}
@@ -120,7 +120,7 @@ def traefiks_of(route: IngressRoute, routing: Routing, facts: Facts) -> list[Con
 
 @lru_cache(maxsize=2)
 def traefiks(facts: Facts) -> Sequence[Controller]:
-    """Return the installations of Traefik whose Pods are known. One has the same Services and flags in all its Pods."""
+    """Return the installations of Traefik whose Pods are known. Pods with the same Services and flags form one."""
     installations: dict[object, tuple[list[Service], list[PodInfo]]] = {}
     for pod in filter(traefik.is_traefik, facts.environment.pods or ()):
         selecting = [service for service in facts.visible_services if _selects(service, pod) and tcp_ports(service)]
@@ -133,7 +133,7 @@ def traefiks(facts: Facts) -> Sequence[Controller]:
 
 
 def entrances(route: Ingress | IngressRoute, controller: Controller, facts: Facts) -> list[tuple[Service, int, str]]:
-    """Return each Service and port that is known to lead to one of a route's entry points in Traefik, with its name."""
+    """Return (Service, port, entry point) for each port that is known to lead to one of a route's entry points in Traefik."""
     settings = traefik.Settings(controller.pods)
     wanted = settings.entry_points_of(route)
     leading = []
@@ -228,7 +228,7 @@ def target_ports(service: Service, port: ServicePort, facts: Facts) -> set[int]:
 
 
 def ports_to(wanted: int | str, service: Service, facts: Facts) -> list[ServicePort]:
-    """Return the ports of a Service that are a port, or lead to it."""
+    """Return the ports of a Service whose own number or whose target port is `wanted`."""
     ports = service.spec.ports or ()
     return [port for port in ports if wanted in {port.port, port.target_port, *target_ports(service, port, facts)}]
 

@@ -1,4 +1,4 @@
-"""Parses the command line of a controller's Pods. Pure."""
+"""Parses the command line of an ingress controller's Pods. Pure."""
 
 from __future__ import annotations
 
@@ -22,5 +22,5 @@ def _parsed(arguments: tuple[str, ...], namespace: str) -> Mapping[str, str]:
 
 
 def values_of(text: str) -> list[str]:
-    """Split a list. With a variable in it, nothing is known."""
+    """Split a flag's list of values; empty if it has a $variable, whose value is unknown."""
     return [] if "$" in text else text.replace(",", " ").split()

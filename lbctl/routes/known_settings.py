@@ -1,6 +1,6 @@
-"""The fields and annotations of routes that are known to let a request pass, or that a hop judges. Pure.
+"""The fields and annotations of routes that are known to let a request pass, or that lbctl checks elsewhere. Pure.
 
-Any other is reported as not checked. So a longer list needs evidence, such as tests/integration/lbctl/test_traefik_mistakes.py.
+Any other is reported as not checked. So a new entry needs evidence, such as tests/integration/lbctl/test_traefik_mistakes.py.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ANNOTATIONS: Final = {
         "backend-protocol": "HTTPS?",
     },
 }
-"""The values of each annotation, by its prefix and name."""
+"""A pattern for the known values of each annotation, by its prefix and name."""
 _CONTROLLER_PREFIX: Final = re.compile(r"(^|\.)ingress\.kubernetes\.io$|^nginx\.(org|com)$")
 _INGRESS_ROUTE: Final = frozenset({"routes", "entryPoints", "tls", "ingressClassName"})
 _TLS: Final = frozenset({"secretName", "domains"})

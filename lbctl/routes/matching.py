@@ -138,7 +138,7 @@ def other_routes_for(host: str, routing: Routing) -> list[OtherRoute]:
 
 
 def is_meant_for(rule: Rule, host: str) -> bool:
-    """Return whether a rule that misses a request may be the mistake. A redirect for many hosts is not."""
+    """Return whether the user may have meant a rule for this host, although it misses. A redirect for many hosts is not."""
     if rule.mistake and not rule.host:
         return False
     return rule.host == host or not all(backend.is_built_in for backend in rule.backends)

@@ -173,7 +173,7 @@ class IngressRoute(Route):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """None, because it has no status."""
+        """Always empty, because an IngressRoute has no status."""
         return ()
 
 
@@ -330,7 +330,7 @@ class Survey:
     doubts: tuple[str, ...] = ()
     """Why the controller may choose another rule for the URL."""
     miss: Miss | None = None
-    """Why the route does not take the URL, if none does and it only comes closest."""
+    """Set if no route takes the URL: why the closest one, which is in `routes`, does not."""
     elsewhere: frozenset[str] = frozenset()
     """The routes of controllers to which the URL does not lead."""
     middleware_objects: tuple[RawObject, ...] = ()

@@ -31,7 +31,7 @@ from metallb_py.kube.objects import Condition, RawObject
 _DEFAULT_CLASS: Final = "ingressclass.kubernetes.io/is-default-class"
 _MATCHES: Final = {"Exact": PathMatch.EXACT, "Prefix": PathMatch.PREFIX, "PathPrefix": PathMatch.PREFIX}
 _NEW: Final = timedelta(seconds=90)
-"""ingress-nginx publishes addresses once a minute."""
+"""For this long, an object may still lack a status: ingress-nginx publishes addresses only once a minute."""
 
 
 def ingress(raw: RawObject) -> Ingress:

@@ -127,7 +127,7 @@ async def _secret_exists(client: KubeClient, key: str) -> bool | None:
 
 async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namespace: str, *, web_requests: bool) -> Facts:
     """Return the facts with all Pods, and with what the backends' Pods answer on the ports that the routes use."""
-    # ingress/shop may name a Service, so a tenant's first read was of the namespace `ingress`. Only that could rule it out.
+    # A user without cluster-wide access may have read another namespace: for ingress/shop, `ingress`, to look for a Service.
     if facts.services is None and facts.partial.name != namespace:
         again = await api.read(client, lb_namespace=facts.lb_namespace, namespace=namespace)
         unread = {failure.why: failure for failure in again.read_failures}
@@ -150,7 +150,7 @@ async def with_backends(client: KubeClient, facts: Facts, survey: Survey, namesp
 
 
 async def with_pods(client: KubeClient, facts: Facts) -> Facts:
-    """Return the facts with all Pods, which are listed only once. The hops say if that fails."""
+    """Return the facts with all Pods, which are listed only once. If that fails, `environment.pods` stays None."""
     if facts.environment.pods is not None:
         return facts
     return replace(facts, environment=(await environment.read(client, facts)).environment)

@@ -54,7 +54,7 @@ class Settings:
         return versions.pop() if len(versions) == 1 else None
 
     def is_on(self, option: str) -> bool:
-        """Return whether a flag turns an option on, as any flag below it does too."""
+        """Return whether an option is on. Any flag below it turns it on too, as --a.b.c does for a.b."""
         is_named = any(f"{flag}.".startswith(f"{option}.") for flag in self._flags)
         return is_named and self._flags.get(option, "").lower() != "false"
 
@@ -210,7 +210,7 @@ def priorities(route: Route, rule: Rule, listener_host: str, settings: Settings)
 
 
 def _ingress_priorities(ingress: Ingress, rule: Rule, settings: Settings) -> tuple[int, int]:
-    """By default, it is the length of the rule in Traefik's own language, whose wording depends on its version and flags."""
+    """Return the range of priorities. The default is the length of the rule in Traefik's syntax, which varies by version."""
     annotated = ingress.annotations.get(f"{ROUTER}.priority", "")
     if rule.match is PathMatch.DEFAULT:
         return _LOWEST_PRIORITY, _LOWEST_PRIORITY
@@ -235,7 +235,7 @@ def _ingress_priorities(ingress: Ingress, rule: Rule, settings: Settings) -> tup
 
 
 def has_nginx_class(route: Route) -> bool:
-    """Such an Ingress is served by Traefik's imitation of ingress-nginx."""
+    """Return whether a route is an Ingress of an nginx class, which Traefik serves with its imitation of ingress-nginx."""
     return isinstance(route, Ingress) and "nginx" in route.wanted_class
 
 

@@ -21,7 +21,7 @@ _STRING: Final = re.compile(r'`[^`]*`|"[^"\\\n]*"')
 _TOKEN: Final = re.compile(rf"{_STRING.pattern}|&&|\|\||!")
 _CALL: Final = r'[(!\s]*[A-Za-z]+ *\(\s*""(?: *,\s*"")* *\)[ )]*'
 _KNOWN_FORM: Final = re.compile(rf"{_CALL}(?:(?:&&|\|\|){_CALL})*\s*")
-"""A `match` whose strings are emptied, as for the next table."""
+"""Matchers joined by && or ||. Like the patterns of _MISTAKES, it is applied to a `match` whose strings are emptied."""
 _MISTAKES: Final = {
     r"\(\s*'": "single quotes, where backticks belong",
     r"\(\s*[\w/*][^()\"]*\)": "a value without backticks",

@@ -1,4 +1,4 @@
-"""`python -m tools.deploy`, in the clone.
+"""`python -m tools.deploy`, which `make deploy` runs: checks the cluster, delivers the image, and installs or upgrades.
 
 Exit status: 0 deployed or a dry run, 1 a step failed, 2 a check failed and nothing was changed.
 """

@@ -17,11 +17,11 @@ from tools.deploy.installation import Release
 from tools.deploy.shell import DeployError
 
 OBJECTS: Final = "OBJECTS"
-"""In OVERWRITE, it stands for the fields that were edited in the release's objects."""
+"""The word in make's OVERWRITE variable that lets Helm replace fields which were edited in the release's objects."""
 WORKLOADS: Final = frozenset({"DaemonSet", "Deployment"})
 CONFLICT: Final = re.compile(r"(?s)Apply failed with \d+ conflicts?: (.*?)\nPlease review")
 CA_BUNDLE_CONFLICT: Final = re.compile(r'conflicts? with "MetalLB"[^\n]*?:(\s+(- )?\S+\.clientConfig\.caBundle)+')
-"""The controller has injected its CA, which the value tls.webhookCA replaces. That is no edit."""
+"""A conflict over the CA that the controller has injected, and that the value tls.webhookCA replaces. It is no user's edit."""
 DENIAL: Final = re.compile(r" denied (the )?request")
 """What the API server says of an admission policy or webhook."""
 
@@ -90,7 +90,7 @@ def _require_overwrite(edited: Sequence[str], conflicts: Sequence[str], overwrit
 def _require_valid_workloads(cluster: Cluster, manifest: str, file: Path) -> None:
     """Validate the workloads as new objects, where Helm will create them or patch them from the client.
 
-    The release's namespace may not exist yet. What only the stand-in namespace forbids does not count.
+    They are tried in the namespace default, because the release's may not exist yet. What only default forbids is ignored.
     """
     documents = filter(None, yaml_text.load_all(manifest))
     workloads = [document for document in documents if document["kind"] in WORKLOADS]

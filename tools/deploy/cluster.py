@@ -1,4 +1,4 @@
-"""Reaches the cluster with kubectl, Helm and lbctl. Every command names the context, which may be switched meanwhile."""
+"""Reaches the cluster with kubectl, Helm and lbctl. Each command names the context, as the current one may change."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FIELD_MANAGER: Final = "make-deploy"
 CONNECT_TIMEOUT_S: Final = 15
 LBCTL: Final = Path(shell.PYTHON).with_name("lbctl")
 USERS_PATH: Final = os.environ.get("PATH")
-"""Before downloads are added to it."""
+"""The PATH of the user's shell, before provide_clients() adds the downloaded programs to it."""
 QUALIFIED_PROGRAM: Final = re.compile(r"\b(kubectl|helm|lbctl)(?= \$?'?--(kube-)?context=)")
 KUBECONFIG_REMEDY: Final = (
     "Set KUBECONFIG to a kubeconfig that you can read. That of k3s is /etc/rancher/k3s/k3s.yaml, which is only root's, "
@@ -54,7 +54,7 @@ class Cluster:
     def advice(self, text: str) -> str:
         """Return a text whose commands, which stand between backticks, run in the user's shell and reach this cluster.
 
-        KUBECONFIG may have been set for this run alone, and the contexts of two files may have the same name.
+        They name the kubeconfig too: KUBECONFIG may be set for this run alone, and two files may have the same context name.
         """
         flags = {"--context": self.context}
         variable = ""

@@ -1,4 +1,4 @@
-"""Runs the checks of `lbctl doctor --pre`, which cannot know the Helm values."""
+"""Runs `lbctl doctor --pre`, and drops the findings that the user's Helm values solve, since lbctl cannot see those."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tools.deploy.cluster import Cluster
 from tools.deploy.shell import DeployError
 from tools.deploy.values import Settings
 
-_ABOUT_RECOMMENDED: Final = frozenset({"LB240", "LB241"})
+_ABOUT_RECOMMENDED: Final = frozenset({"LB240", "LB241"})  # The platform rules fast failover out; no kube-proxy.
 
 
 def check(cluster: Cluster, namespace: str, pool_file: Path | None, settings: Settings, *, has_fast_failover: bool) -> None:
@@ -47,14 +47,14 @@ def solved_codes(settings: Settings) -> set[str]:
     """Return the codes of the findings that do no harm with these values."""
     solved = set()
     if settings.get("speaker.layer2") is False:
-        solved.add("LB060")
+        solved.add("LB060")  # kube-proxy's strictARP is off.
     has_other_port = str(settings.get("speaker.memberlist.mlBindPort") or 7946) != "7946"
     if has_other_port or settings.get("speaker.memberlist.enabled") is False:
-        solved.add("LB061")
+        solved.add("LB061")  # A port conflict.
     if settings.get("speaker.memberlist.enabled") is False:
-        solved.add("LB134")
+        solved.add("LB134")  # A node's address is unusable for memberlist.
     if settings.get("loadBalancerClass"):
-        solved.add("LB062")
+        solved.add("LB062")  # A second load balancer.
     if settings.get("speaker.ignoreExcludeLB"):
-        solved.add("LB065")
+        solved.add("LB065")  # All nodes are excluded from load balancing.
     return solved

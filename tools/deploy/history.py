@@ -12,7 +12,7 @@ from tools.deploy import merge
 from tools.deploy.cluster import Document
 
 UNKNOWN: Final = object()
-"""It equals no value, so the merge reports a conflict."""
+"""Stands for a last deployed value that cannot be inferred. It equals no value, so the merge reports a conflict."""
 BY_HAND: Final = ("Install complete", "Upgrade complete", "Rollback to ")
 """How Helm's own descriptions of a revision begin."""
 
@@ -26,7 +26,7 @@ class Revision:
 
 
 def last_deployed(file: Document, edited_at: float, release: Document, revisions: Sequence[Revision]) -> Document:
-    """Return the base for the merge. It has only the file's keys, so the merge removes no others."""
+    """Infer what the file last deployed, as the base of the merge. It has only the file's keys, so no others are removed."""
     last: Document = {}
     for key, _, in_file, in_release in merge.aligned((), {}, file, release):
         if in_file is merge.UNSET:

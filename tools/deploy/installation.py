@@ -141,7 +141,7 @@ def owner(workloads: Sequence[Document]) -> Release:
         for component in installed.components([workload]):
             metadata = workload["metadata"]
             where = f"{workload['kind']} {metadata['namespace']}/{metadata['name']}"
-            # The image may have any name in a mirror, but MetalLB sets no such variable.
+            # The image may have any name in a mirror, but MetalLB never has METALLB_NAMESPACE set.
             is_ours = component.ours or "METALLB_NAMESPACE" in component.environment
             if not is_ours:
                 raise DeployError(f"MetalLB is installed: {where} runs {component.image}", MIGRATE)

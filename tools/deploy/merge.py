@@ -12,7 +12,7 @@ from tools.deploy.cluster import Document
 UNSET: Final = object()
 """In place of a missing key. A null is a value: it removes the chart's default."""
 EVERY_KEY: Final = "1"
-"""In OVERWRITE, it stands for all values of the file."""
+"""The word in make's OVERWRITE variable that stands for all values of the file."""
 ATOMIC: Final = frozenset({("speaker", "nodeSelector"), ("controller", "nodeSelector")})
 """The maps that count as one value, as they do in Kubernetes. A mixture of two selectors may match no node."""
 MAY_HOLD_SECRETS: Final = frozenset({"extraEnv", "extraContainers", "secretValue"})
@@ -42,7 +42,7 @@ class Difference:
         return f"{self.name}: {self._shown(self.in_release)} in the release, {self._shown(self.in_file)} in the file"
 
     def _shown(self, value: Any) -> str:
-        """The text may end up in a CI job's log."""
+        """Return a value as text, unless it may hold a secret: the text may end up in a CI job's log."""
         if value is UNSET:
             return "(unset)"
         text = json.dumps(value)
@@ -98,7 +98,7 @@ def aligned(key: Key, last: Any, file: Any, release: Any) -> Iterator[tuple[Key,
     if key and (key in ATOMIC or file is None or not are_sections or not any(sections)):
         yield key, last, file, release
         return
-    for name in sections[1] | sections[2] | sections[0]:
+    for name in sections[1] | sections[2] | sections[0]:  # The file's keys in their order, then the release's, then the rest.
         yield from aligned((*key, name), *(section.get(name, UNSET) for section in sections))
 
 

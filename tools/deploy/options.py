@@ -125,5 +125,5 @@ def _words(text: str) -> list[str]:
 
 
 def _nodes(text: str) -> list[str]:
-    """Also take the output of `kubectl get nodes -o name`."""
+    """Split a list of nodes, which may be the output of `kubectl get nodes -o name`."""
     return [word.removeprefix("node/") for word in _words(text)]

@@ -190,7 +190,7 @@ def _lan(options: Options, cluster: Cluster, release: Release, wanted: Sequence[
 
 
 def _merge(cluster: Cluster, release: Release, users_values: Values, record: Record, overwrite: Sequence[str]) -> merge.Merge:
-    """Say what the file changes and what stays."""
+    """Merge the values file into the release's values, and print what changes and what stays."""
     file = users_values.file
     document = values.parse(users_values)
     in_file = values.users_part(document)
@@ -236,13 +236,13 @@ def _set_by_another_file(
 ) -> list[merge.Key]:
     """Return the keys that another clone has deployed since this file's `last_revision`.
 
-    If the clones share the file, this one is either out of date or takes that change back, and both look the same.
+    They are disputed: this clone's file is either out of date or reverts that change on purpose, and both look the same.
     """
     if not kept or last_revision == release.revision:
         return []
     values_by_revision = installation.values_since(cluster, release, last_revision)
     for number in range(last_revision + 1, release.revision):
-        if history.has_failed(release.descriptions.get(number, "")):  # The repeated attempt tells who made it.
+        if history.has_failed(release.descriptions.get(number, "")):  # Helm's error has replaced the line that names its file.
             del values_by_revision[number]
     keys = []
     for difference in kept:

@@ -68,7 +68,7 @@ def require_unambiguous(entries: Iterable[str], existing: Sequence[AddressRange]
 
 
 def require_no_node(ranges: Iterable[AddressRange], existing: Sequence[AddressRange], all_nodes: Sequence[Node]) -> None:
-    """Raise DeployError if a range would add a node's IP to the pool. An IP that is named by itself is meant."""
+    """Raise DeployError if a range would add a node's IP to the pool. A single IP is taken to be intended."""
     node_of = {ip: node.name for node in all_nodes for ip in node.addresses}
     for span in ranges:
         for ip, node in node_of.items():
@@ -85,7 +85,7 @@ def find(pools: Iterable[Document]) -> Document | None:
 
 
 def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entries: Sequence[str] | None) -> bool:
-    """Return whether only the pool has changed since the last POOL; raise DeployError if both may have."""
+    """Return whether the pool was edited while POOL stayed as in `last_entries`; raise DeployError if both may have changed."""
     current = ranges_of(existing)
     if set(current) == set(ranges):
         return False
@@ -112,7 +112,7 @@ def keeps_its_edit(existing: Document, ranges: Sequence[AddressRange], last_entr
 
 
 def _is_as_deploy_created_it(pool: Document) -> bool:
-    """Return whether the addresses are the first POOL's. A stored pool may lack our field manager, and counts until edited."""
+    """Return whether the pool's spec is still as a deployment applied it. Without our field manager, it must be unedited."""
     applied = last_applied(pool)
     if applied.get("spec") != {"addresses": _entries(ranges_of(pool))}:
         return False
@@ -233,7 +233,7 @@ def apply(command: shell.Command) -> None:
 
 
 def _needs_advertisement(advertisements: Sequence[Document], *, is_new: bool) -> bool:
-    """One more advertisement would announce an existing pool where its user has limited it to BGP, or to some interfaces."""
+    """Return whether to add an L2Advertisement. An existing pool with any advertisement gets none: it may be BGP-only."""
     layer2 = [advertisement for advertisement in advertisements if advertisement["kind"] == "L2Advertisement"]
     for advertisement in layer2 if is_new else advertisements:
         spec = advertisement.get("spec") or {}

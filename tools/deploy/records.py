@@ -33,7 +33,7 @@ class Record(msgspec.Struct):
     ingress: str = ""
     """The digest of the bundle."""
     unconfirmed: Baseline | None = None
-    """What worked before, until a run has seen it work again. Otherwise repeating a failed run would make it succeed."""
+    """What was announced before a run, kept until a run confirms it. Otherwise a retry would accept the damage as normal."""
 
 
 @dataclass(frozen=True, slots=True)

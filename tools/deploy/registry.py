@@ -19,7 +19,7 @@ CONNECT_TIMEOUT_S: Final = 10.0
 REGISTRY: Final = re.compile(
     r"(?P<host>(localhost|[a-z0-9-]+(\.[a-z0-9-]+)+)(:\d{1,5})?|[a-z0-9-]+:\d{1,5})(/[a-z0-9][\w.-]*)*"
 )
-"""Without a dot or a port, engines would take the host for an account on Docker Hub."""
+"""A host and an optional path. The host needs a dot or a port, or engines would take it for an account on Docker Hub."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ def prepare(text: str, wanted_engine: str) -> Registry:
 
 
 def _require_answer(host: str) -> None:
-    """Any answer will do: logins, private CAs and plain HTTP are matters of the engine's configuration."""
+    """Raise DeployError unless the registry answers at all. Logins, private CAs and plain HTTP are left to the engine."""
     is_loopback = host.partition(":")[0] in {"localhost", "127.0.0.1"}
     proxies: dict[str, str] | None = {} if is_loopback else None  # As the engines do.
     opener = urllib.request.build_opener(urllib.request.ProxyHandler(proxies))

@@ -28,7 +28,7 @@ POLL_S: Final = 3.0
 PROBLEMS_SHOWN: Final = 5
 CRASHES_MAX: Final = 3
 PULL_PATIENCE_S: Final = 12.0
-"""The kubelet tries a second time after 10 s."""
+"""How long a Pod may keep failing before the wait ends. The kubelet tries a pull a second time after 10 s."""
 PULL_FAILURES: Final = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
 
 
@@ -83,7 +83,7 @@ class Rollout:
 
     @property
     def timeout_s(self) -> int:
-        """Pods are replaced one at a time."""
+        """The time allowed for the rollout. It grows with the nodes, because Pods are replaced one at a time."""
         return TIMEOUT_S + TIMEOUT_PER_NODE_S * len(self.wanted)
 
     def retry_pulls(self) -> None:
@@ -174,7 +174,7 @@ class Rollout:
         return failing
 
     def _failures(self) -> Iterator[tuple[str, DeployError]]:
-        """Only DaemonSets count. A Deployment keeps a Pod with the old settings until the new one is ready."""
+        """Yield the failing Pods of DaemonSets. A Deployment's do not count: it keeps an old Pod until the new one is ready."""
         pods = self._pods()
         for pull in failed_pulls(pods, self.image):
             if pull.owner_kind == "DaemonSet":

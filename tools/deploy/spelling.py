@@ -15,7 +15,7 @@ FOR_OTHER_PROGRAMS: Final = re.compile(
     r"KUBECONFIG|PATH|HOME|TMPDIR|SHELL|LANG|\w*PYTHON\w*|\w+_(PROXY|proxy)|SOURCE_DATE_EPOCH|REGISTRY_AUTH_FILE|HELM_(?!NAMESPACE)\w+"
     r"|(AWS|AZURE|BUILDAH|BUILDKIT|BUILDX|CLOUDSDK|GOOGLE|REQUESTS|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|XDG)_\w+"
 )
-"""make passes the variables of its command line on to the programs that a deployment runs."""
+"""The variables that are allowed on make's command line because make passes them on to the programs that we run."""
 SYNONYMS: Final = {
     "DRY": "DRY_RUN",
     "CTX": "CONTEXT",
@@ -24,9 +24,9 @@ SYNONYMS: Final = {
     "HELMKUBECONTEXT": "CONTEXT",
     "VALUESFILE": "VALUES",
 }
-ORDINARY_WORDS: Final = frozenset({"CONTENT", "CTX", "VALUE"})
+ORDINARY_WORDS: Final = frozenset({"CONTENT", "CTX", "VALUE"})  # Other programs may set these, so they are no typos.
 CHANGE_THE_OUTCOME: Final = ("DRY_RUN", "CONTEXT", "VALUES", "POOL", "INGRESS", "IMAGE_ONLY")
-"""Without one of these, a run deploys something else. Without another, it stops or does the same."""
+"""The variables whose misspelling would silently deploy something else. Missing any other stops the run, or does no harm."""
 
 
 def meant(name: str, known: Iterable[str]) -> str:

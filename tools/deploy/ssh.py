@@ -215,7 +215,7 @@ def matched(hosts: Sequence[Host], wanted: Sequence[Node], skipped: Collection[s
 
 
 def _node_of(host: Host, candidates: Sequence[Node]) -> Node | None:
-    """Clusters often have the same node names, so the name counts only where addresses are unknown."""
+    """Return the node that a host is, by its IPs. Clusters often share node names, so the name only settles unclear cases."""
     own_ips = {address.ip for address in host.addresses}
     sharing_an_ip = [node for node in candidates if own_ips.intersection(node.addresses)]
     if len(sharing_an_ip) == 1:

@@ -16,7 +16,7 @@ from tools.deploy.shell import DeployError
 LABEL: Final = "lb.metallb-py.io/image-trial"
 TIMEOUT_S: Final = 300
 INHERITED: Final = ("hostNetwork", "imagePullSecrets", "runtimeClassName")
-"""Not the priority class, with which a trial could evict a user's Pod."""
+"""The fields that a trial Pod copies from the chart's Pod. With its priority class too, it could evict a user's Pod."""
 SECURITY_CONTEXT: Final = {
     "runAsNonRoot": True,
     "runAsUser": 65534,

@@ -27,7 +27,7 @@ EXAMPLE: Final = Path("values.example.yaml")
 SET_BY_DEPLOY: Final = ("image.repository", "image.tag", "controller.imageNodes")
 CLUSTER_LINE: Final = "# make deploy created this file for the cluster "
 SIZE_MAX_MIB: Final = 1
-"""Helm keeps the whole release in a Secret of that size, though compressed."""
+"""The limit for a values file. Helm keeps the whole release, compressed, in a Secret of at most that size."""
 
 Settings = dict[str, Any]
 """Values by their dotted names, such as speaker.logLevel."""
@@ -98,7 +98,7 @@ def require_same_cluster(
 
 
 def require_content(values: Values, release: Release) -> None:
-    """Raise DeployError for a blank file. A failed command leaves that where its output was redirected."""
+    """Raise DeployError for a blank file, such as a failed `helm get values > FILE` leaves."""
     if not values.text.strip():
         raise DeployError(
             f"{values.file} is empty, and would remove all values that it has deployed",
@@ -200,7 +200,7 @@ def nested(name: str) -> str:
 
 
 def _drop_empty_sections(node: yaml.Node, defaults: Document) -> None:
-    """A section that holds only comments sets nothing. YAML reads it as null, which would remove all of its values."""
+    """Remove the sections that hold only comments. YAML reads them as null, which would remove all of their defaults."""
     if not isinstance(node, yaml.MappingNode):
         return
     for key, value in list(node.value):

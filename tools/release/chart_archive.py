@@ -11,7 +11,7 @@ def package_chart(release: Product) -> bytes:
     repository, _, tag = release.image.rpartition(":")
     default_repository, _, default_tag = product().image.rpartition(":")
     files = {str(path.relative_to(CHART)): path.read_text(encoding="utf-8") for path in CHART.rglob("*") if path.is_file()}
-    for name, empty in (("values.yaml", '""'), ("defaults.yaml", "''")):
+    for name, empty in (("values.yaml", '""'), ("defaults.yaml", "''")):  # Each file with its spelling of an empty tag.
         files[name] = files[name].replace(f"repository: {default_repository}", f"repository: {repository}")
         if tag != default_tag:
             files[name] = files[name].replace(f"tag: {empty}", f'tag: "{tag}"', 1)

@@ -122,7 +122,7 @@ def resolve(distribution: Distribution, architecture: str, folder: Path, sources
 
 
 def _update_lists(distribution: Distribution, environment: Mapping[str, str]) -> None:
-    """Read the sources that work. Only the security updates must, because a plan would succeed without them."""
+    """Run `apt-get update`. Only a failure of the security suite is fatal, because apt would silently do without it."""
     try:
         _run("apt-get", "update", "--quiet=2", environment=environment)
     except SystemExit as error:

@@ -14,7 +14,7 @@ def needed(content: bytes) -> set[str]:
     """Return the sonames that the dynamic linker loads for this file; none if it is not an ELF file."""
     if not content.startswith(_MAGIC):
         return set()
-    table, entry_size, count = struct.unpack_from("<40xQ10xHH", content)
+    table, entry_size, count = struct.unpack_from("<40xQ10xHH", content)  # e_shoff, e_shentsize and e_shnum.
     # Each section header yields its type, offset and size, and the index of its string table.
     sections = [struct.unpack_from("<4xI16xQQI", content, table + index * entry_size) for index in range(count)]
     sonames = set()

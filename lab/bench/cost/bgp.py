@@ -94,20 +94,20 @@ async def bulk(report: Report, folder: Path) -> None:
         exabgp = Supervisor(Spawner(folder / "run", user=None), get_logger("bench"), on_change=lambda: None)
 
         async def moved(prefixes: Sequence[Prefix]) -> float:
-            routes = {one.key: {prefix: Route(prefix, node.ip) for prefix in prefixes} for one in neighbors}
+            routes = {neighbor.key: {prefix: Route(prefix, node.ip) for prefix in prefixes} for neighbor in neighbors}
             began = time.monotonic()
             exabgp.want(neighbors, routes)
             await _until(lambda: all(_count(bird) == 2 * len(prefixes) for bird in birds), f"{len(prefixes)} routes")
             return time.monotonic() - began
 
         with inside(plan.netns(node.name)), capture_logs() as lines:
-            running = group.create_task(exabgp.run(), name="ExaBGP")
+            exabgp_task = group.create_task(exabgp.run(), name="ExaBGP")
             exabgp.want(neighbors, {})
-            await until(lambda: all(exabgp.sessions.states[one.key].up for one in neighbors), "four sessions")
+            await until(lambda: all(exabgp.sessions.states[neighbor.key].up for neighbor in neighbors), "four sessions")
             announced = await moved([ip_network(f"{FIRST + number}/32") for number in range(ROUTES)])
             withdrawn = await moved([])
             lost = sum(line["event"] == "BGP session lost" for line in lines)
-            running.cancel()
+            exabgp_task.cancel()
     report.add(f"{ROUTES} routes announced to 4 peers", f"{announced:.2f} s", "<= 7 s", key="bulk_announce_s")
     report.add(f"{ROUTES} routes withdrawn from 4 peers", f"{withdrawn:.2f} s", "<= 6 s", key="bulk_withdraw_s")
     report.add("sessions with hold time 3 s lost meanwhile", str(lost), "0", key="bulk_lost")
@@ -116,7 +116,7 @@ async def bulk(report: Report, folder: Path) -> None:
 def _count(router: Daemon, neighbor: str = "") -> int:
     """How many routes BIRD has, from one neighbour or from all."""
     text = router.query(f"show route count {f'protocol {neighbor}' if neighbor else ''}")
-    return sum(int(found) for found in re.findall(r"(\d+) of \d+ routes for \d+ networks in table", text))
+    return sum(int(count) for count in re.findall(r"(\d+) of \d+ routes for \d+ networks in table", text))
 
 
 async def _until(holds: Callable[[], bool], what: str) -> None:
@@ -128,7 +128,7 @@ async def _until(holds: Callable[[], bool], what: str) -> None:
 
 async def first_route(report: Report, stage: Stage, runs: int) -> None:
     """Time the first route of single new Services."""
-    took = [1000 * one.routed["r2"] async for one in bgp.first_route(stage, runs)]
+    took = [1000 * service.routed["r2"] async for service in bgp.first_route(stage, runs)]
     report.add(
         f"Service created -> BIRD forwards to all 3 nodes, {runs} runs",
         spread(took, "ms"),
@@ -139,8 +139,8 @@ async def first_route(report: Report, stage: Stage, runs: int) -> None:
 
 async def node_death(report: Report, stage: Stage, runs: int) -> None:
     """Power off a node, with BFD at 3 x 100 ms."""
-    found = [one async for one in bgp.node_death(stage, runs)]
-    took = [one.seconds for one in found]
+    deaths = [death async for death in bgp.node_death(stage, runs)]
+    took = [death.seconds for death in deaths]
     report.add(
         f"node power-off -> its routes gone at FRR and BIRD, {runs} runs", spread(took, "s"), "<= 0.5 s", key="node_death"
     )
@@ -148,10 +148,10 @@ async def node_death(report: Report, stage: Stage, runs: int) -> None:
 
 async def rolling_restart(report: Report, stage: Stage, runs: int) -> None:
     """Restart every speaker under 200 new connections a second."""
-    found = [one async for one in bgp.rolling_restart(stage, runs)]
-    failed = sum(len(one.failed) for one in found)
-    asked = sum(one.requests for one in found)
-    cut = sum(one.cut for one in found)
+    restarts = [restart async for restart in bgp.rolling_restart(stage, runs)]
+    failed = sum(len(restart.failed) for restart in restarts)
+    asked = sum(restart.requests for restart in restarts)
+    cut = sum(restart.cut for restart in restarts)
     figure = f"{failed} of {asked} failed, {cut} cut"
     report.add(f"planned stop and rolling restart of all nodes, {runs} runs", figure, "0 failed", key="rolling_restart")
 
@@ -226,8 +226,8 @@ async def _cost(report: Report, stage: Stage) -> None:
     report.add(
         "idle CPU of ExaBGP and BFD, 4 peers, 300 ms x 3", f"{sum(percents):.2f} % of a core ({each})", "<= 1 %", key="idle_cpu"
     )
-    own, all_ = process_stats.rss_mib(speaker), sum(map(process_stats.rss_mib, (speaker, *children)))
-    figure = f"{all_:.0f} MiB, of which the speaker {own:.0f}"
+    own_mib, total_mib = process_stats.rss_mib(speaker), sum(map(process_stats.rss_mib, (speaker, *children)))
+    figure = f"{total_mib:.0f} MiB, of which the speaker {own_mib:.0f}"
     report.add(f"RSS of speaker, ExaBGP and BFD, 4 peers, {CROWD} routes", figure, "<= 190, <= 115 MiB", key="rss")
 
 

@@ -139,7 +139,7 @@ async def restart(report: Report, lab: Lab, count: int) -> None:
 
 def a_pool(name: str, ranges: list[str]) -> Pool:
     """A compiled pool."""
-    return Pool(PoolName(name), tuple(parse_range(one) for one in ranges))
+    return Pool(PoolName(name), tuple(parse_range(text) for text in ranges))
 
 
 def a_service(number: int, family: int = 4) -> Service:
@@ -154,13 +154,13 @@ def a_service(number: int, family: int = 4) -> Service:
 def decision_us(config: Config, present: int, *, family: int = 4) -> float:
     """How long the plan takes for one new Service with so many present, in microseconds: the median of many."""
     planner = Planner()
-    some = [a_service(number, family) for number in range(present)]
-    planner.handle(Change(services={one.key: one for one in some}, config=config))
+    existing = [a_service(number, family) for number in range(present)]
+    planner.handle(Change(services={service.key: service for service in existing}, config=config))
     took: list[float] = []
     for number in range(present, present + 300):
-        one = a_service(number, family)
+        service = a_service(number, family)
         begun = time.perf_counter()
-        planner.handle(Change(services={one.key: one}))
+        planner.handle(Change(services={service.key: service}))
         took.append(time.perf_counter() - begun)
     return median(took) * 1e6
 
@@ -185,10 +185,10 @@ def decisions(report: Report) -> None:
 
 def while_many_wait(report: Report) -> None:
     """Measure the CPU time of decisions with 10,000 Services, half of them pending."""
-    planner, some = Planner(), [a_service(number) for number in range(10_000)]
+    planner, existing = Planner(), [a_service(number) for number in range(10_000)]
     only_asked = replace(a_pool("other", ["10.1.0.0/16"]), auto_assign=False)
     pools = {PoolName("p"): a_pool("p", ["10.0.0.0-10.0.19.135"]), only_asked.name: only_asked}
-    planner.handle(Change(services={one.key: one for one in some}, config=Config(pools)))
+    planner.handle(Change(services={svc.key: svc for svc in existing}, config=Config(pools)))
     assert len(planner.waiting) == 5000
 
     def cpu_us(changes: list[dict[ServiceKey, Service | None]]) -> str:
@@ -200,10 +200,10 @@ def while_many_wait(report: Report) -> None:
         return f"{median(took) * 1e6:.0f} µs"
 
     new = [a_service(number) for number in range(10_000, 10_030)]
-    report.add("5,000 of 10,000 pending: another pending Service", cpu_us([{one.key: one} for one in new[:15]]))
-    asking = [replace(one, wanted_pool=only_asked.name) for one in new[15:]]
-    report.add("5,000 of 10,000 pending: a new Service from another pool", cpu_us([{one.key: one} for one in asking]))
-    report.add("5,000 of 10,000 pending: an IP is freed and reallocated", cpu_us([{one.key: None} for one in some[:15]]))
+    report.add("5,000 of 10,000 pending: another pending Service", cpu_us([{svc.key: svc} for svc in new[:15]]))
+    asking = [replace(svc, wanted_pool=only_asked.name) for svc in new[15:]]
+    report.add("5,000 of 10,000 pending: a new Service from another pool", cpu_us([{svc.key: svc} for svc in asking]))
+    report.add("5,000 of 10,000 pending: an IP is freed and reallocated", cpu_us([{svc.key: None} for svc in existing[:15]]))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

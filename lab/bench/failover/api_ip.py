@@ -103,7 +103,7 @@ def start(lan: Segment, cluster: ControlPlanes, subject: str) -> str:
         lan.run(node, f"ip address flush to {lan.ip}")
         lan.plug_in(node)
     wait_for(ready)
-    for node in sorted(lan.nodes, key=leads_etcd):
+    for node in sorted(lan.nodes, key=leads_etcd):  # etcd's leader starts last, so that it does not become the holder.
         if subject == OURS:
             lan.start_api_ip(node)
         else:
@@ -137,6 +137,7 @@ def measure(lan: Segment, cluster: ControlPlanes, holder: str, fault: str) -> di
         time.sleep(random.uniform(1, 2))  # noqa: S311 - a random phase of the subject's timers
         successes = [began := time.monotonic()]
         FAULTS[fault](lan, holder)
+        # Read for OBSERVE_S, and beyond that for as long as reads fail, but for at most a minute in all.
         while (now := time.monotonic()) < began + OBSERVE_S or (now > successes[-1] + 1 and now < began + 60):
             threads.submit(read)
             time.sleep(0.1)

@@ -27,8 +27,8 @@ LEFT_OUT: Final = {
     "metallb": (*BGP, NGINX, *DIRECT_RETURN),
     "basic": (NGINX, *DIRECT_RETURN),
 }
-"""MetalLB's native BGP mode has no BFD, and direct server return needs traffic steering. Nothing but a redirect keeps nginx,
-with its fixed list, from a dead Pod."""
+"""The targets that are not measured for a product. MetalLB's native BGP mode has no BFD. Direct server return needs traffic
+steering, and so does nginx: with its fixed list of backends, only a redirect keeps it from a dead Pod."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -36,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     available = list(PRODUCTS if products.has_metallb() else products.COMPONENTS)
     parser.add_argument("--products", nargs="+", choices=PRODUCTS, default=available)
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, help="default: those that concern each product")
-    targets = sorted({target for one in SCENARIOS.values() for target in one.targets})
+    targets = sorted({target for scenario in SCENARIOS.values() for target in scenario.targets})
     arguments.add_selection(parser, "--targets", targets)
     labs.add_proxy_mode(parser)
     parser.add_argument("--cni", type=Cni, choices=list(Cni), default=Cni.BRIDGE, help="the Pod network")
@@ -78,13 +78,13 @@ def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tup
     """
     for layout in LAYOUTS:
         for product in options.products:
-            names = options.scenarios or [name for name, one in SCENARIOS.items() if product in one.products]
-            done = {
+            names = options.scenarios or [name for name, scenario in SCENARIOS.items() if product in scenario.products]
+            runs_done = {
                 name: min(len(report.runs(results, product, name, target)) for target in targets)
                 for name in names
                 if SCENARIOS[name].layout == layout and (targets := _targets(options, product, name))
             }
-            if missing := [name for run in range(options.runs) for name in done if run >= done[name]]:
+            if missing := [name for run in range(options.runs) for name in runs_done if run >= runs_done[name]]:
                 needed = {target for name in missing for target in _targets(options, product, name)}
                 yield product, missing, needed | ({target + UDP for target in needed} & TARGETS.keys())
 

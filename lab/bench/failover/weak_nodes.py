@@ -159,7 +159,7 @@ def _wait_until_calm(lab: Cluster, client: Client, ips: Mapping[str, str]) -> No
         is_steady = clean_for_s({policy: client.by_name[policy] for policy in ips}, since) >= STABLE_S
         return is_steady and all(lab.owner_by_mac(client.mac_of(ip)) == VICTIM for ip in ips.values())
 
-    with suppress(WaitTimeoutError):  # The table says so.
+    with suppress(WaitTimeoutError):  # The table then says that detection was slowed.
         wait_for(lambda: not _backs_off(lab), "the configured failure detection", timeout_s=BACKOFF_WAIT_S)
     wait_for(is_served_by_victim, f"steady answers from {VICTIM}")
 

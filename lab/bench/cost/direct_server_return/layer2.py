@@ -28,7 +28,7 @@ DOWNLOADS: Final = (
     ("behind Traefik", "ingress", "/any"),
     ("behind Traefik, backends on its own node", "ingress", "/near"),
 )
-HELD: Final = 60
+HELD: Final = 60  # How many connections to each target stay open during the power cut.
 POWER_OFF_S: Final = 8
 IDLE_S: Final = 10
 ROUNDS: Final = 50
@@ -58,7 +58,7 @@ def cost(bed: Testbed) -> Values:
             for row, body, rounds in ((f"request, {title}, µs", b"", ROUNDS), (f"upload, {title}, MB/s", UPLOAD, ROUNDS // 10)):
                 took_s = defaultdict[str, list[float]](list)
                 for target in list(opened) * rounds:
-                    took_s[target].append(mean(_timed(partial(post, one, body)) for one in opened[target]))
+                    took_s[target].append(mean(_timed(partial(post, connection, body)) for connection in opened[target]))
                 for target, times in took_s.items():
                     yield row, target, len(body) / 1e6 / median(times) if body else median(times) * 1e6
 
@@ -85,19 +85,19 @@ def idle(bed: Testbed) -> Values:
     """Count the commits to the nodes' nftables rulesets, kube-proxy's included, while nothing changes."""
     _settle(bed)
     namespaces = [bed.cluster.topology.netns(node) for node in bed.cluster.nodes]
-    before = sum(map(_generation, namespaces))
+    before = sum(map(_nft_generation, namespaces))
     time.sleep(IDLE_S)
     yield (
         f"nftables commits on all nodes in {IDLE_S} idle seconds",
         both(bed, "l2-local")[-1],
-        sum(map(_generation, namespaces)) - before,
+        sum(map(_nft_generation, namespaces)) - before,
     )
 
 
-def _generation(netns: str) -> int:
+def _nft_generation(netns: str) -> int:
     with inside(netns), socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as netlink:
         netlink.send(struct.pack("IHHII4x", 20, _NFT_MSG_GETGEN, _NLM_F_REQUEST, 0, 0))
-        return int.from_bytes(netlink.recv(4096)[24:28])  # The first attribute, after the two headers and its own.
+        return int.from_bytes(netlink.recv(4096)[24:28])  # NFTA_GEN_ID, which counts commits, follows three headers.
 
 
 def power(bed: Testbed) -> Values:
@@ -127,11 +127,11 @@ def power(bed: Testbed) -> Values:
 
 def _peers(bed: Testbed, app: str) -> dict[str, str]:
     """Return the node of each connection to the Pods of an app, by the `IP:port` that the Pod sees."""
-    found: dict[str, str] = {}
+    nodes: dict[str, str] = {}
     for node, pid in _pods(bed, app):
         listing = bed.cluster.run(CLIENT, "nsenter", f"--net=/proc/{pid}/ns/net", "ss", "-Htn", "sport = :80")
-        found |= {line.split()[4].removeprefix("[::ffff:").replace("]", ""): node for line in listing.splitlines()}
-    return found
+        nodes |= {line.split()[4].removeprefix("[::ffff:").replace("]", ""): node for line in listing.splitlines()}
+    return nodes
 
 
 def _pods(bed: Testbed, app: str) -> Iterator[tuple[str, int]]:

@@ -27,12 +27,12 @@ from lab.cluster import downloads
 from metallb_py.kernel.packets.arp import request
 
 COUNTS: Final = (1, 1000, 5000)
-SHARES: Final = ((333, 0.15), (1667, 0.7))
+SHARES: Final = ((333, 0.15), (1667, 0.7))  # For each takeover, the number of IPs and the seconds that it may take.
 ROUNDS: Final = 20
 """The IP counts take turns, so that background load affects them equally."""
 ANNOUNCED_S: Final = 6.0
 """Gratuitous ARP for new IPs has ended after this long."""
-TURN_S: Final = 0.01
+TURN_S: Final = 0.01  # The most CPU time that one callback of the event loop may take.
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ def _undisturbed(*processes: int) -> Iterator[None]:
 def foreign(pair: Pair) -> float:
     """Return the speaker's CPU time in microseconds for an ARP request for another node's IP in the same pool."""
     mine, asked = set(owned(pair.count)), 50_000
-    others = [one for number in range(1, 3 * pair.count + 1) if (one := IPv4Address(BASE + number)) not in mine]
+    others = [ip for number in range(1, 3 * pair.count + 1) if (ip := IPv4Address(BASE + number)) not in mine]
     targets = random.Random(1).sample(others, min(500, len(others)))  # noqa: S311 - repeatable
     frames = [request(arp.CLIENT_MAC, arp.CLIENT_IP, target) for target in targets]
     before = pair.cpu_s()
@@ -97,16 +97,16 @@ def takeover(pair: Pair, count: int) -> tuple[float, int, float]:
     pair.ask(own=0)
     time.sleep(0.5)
     arp.drain(pair.client)
-    first: dict[bytes, float] = {}
+    first_seen_at: dict[bytes, float] = {}
     pair.ask(own=count)
-    quiet = time.perf_counter() + 2.0
-    while time.perf_counter() < quiet:  # Include the work that follows the announcements.
+    ends_at = time.perf_counter() + 2.0
+    while time.perf_counter() < ends_at:  # Include the work that follows the announcements.
         if select.select([pair.client], [], [], 0.2)[0]:
             frame, at = arp.receive(pair.client)
-            if frame[28:32] == frame[38:42]:
-                first.setdefault(frame[28:32], at)
-    took = max(first.values()) - min(first.values()) if first else 0.0
-    return took, len(first), pair.ask()["longest_turn_s"]
+            if frame[28:32] == frame[38:42]:  # Gratuitous: the sender's IP is also the target's.
+                first_seen_at.setdefault(frame[28:32], at)
+    took = max(first_seen_at.values()) - min(first_seen_at.values()) if first_seen_at else 0.0
+    return took, len(first_seen_at), pair.ask()["longest_turn_s"]
 
 
 def on_a_wire(figures: dict[str, Any]) -> Iterator[Row]:
@@ -118,7 +118,7 @@ def on_a_wire(figures: dict[str, Any]) -> Iterator[Row]:
         costs = {}
         for pair in pairs:
             asked, answered, cost_us = arp.flood(pair.client, owned(pair.count)[:200], pair.cpu_s)
-            costs[pair.count] = cost_us + 2 * foreign(pair)
+            costs[pair.count] = cost_us + 2 * foreign(pair)  # One speaker answers, and the two others ignore the request.
             figures[f"flood_{pair.count}"] = {"asked": asked, "answered": answered, "cpu_us": round(cost_us, 2)}
             measured = f"{answered}/s of {asked}/s, {cost_us:.1f} us of CPU time each"
             yield Row(f"ARP flood, {pair.count} addresses", measured, ">= 12000/s", (12000 / max(1, answered),))
@@ -136,19 +136,19 @@ def on_a_wire(figures: dict[str, Any]) -> Iterator[Row]:
 
 def _latencies(pairs: Sequence[Pair], figures: dict[str, Any]) -> Iterator[Row]:
     """Measure latency at normal and at real-time priority; the latter shows whether the number of IPs matters."""
-    found: dict[str, list[float]] = {}
+    took_ms: dict[str, list[float]] = {}
     for _ in range(ROUNDS):
         for pair in pairs:
-            found.setdefault(f"arp_{pair.count}_ms", []).extend(arp.latencies(pair.client, owned(pair.count)))
+            took_ms.setdefault(f"arp_{pair.count}_ms", []).extend(arp.latencies(pair.client, owned(pair.count)))
             with _undisturbed(pair.speaker.pid):
-                found.setdefault(f"arp_{pair.count}_undisturbed_ms", []).extend(arp.latencies(pair.client, owned(pair.count)))
-    middle = {name: [round(quantiles(took, n=100)[mark], 3) for mark in (49, 98)] for name, took in found.items()}
-    figures |= middle
+                took_ms.setdefault(f"arp_{pair.count}_undisturbed_ms", []).extend(arp.latencies(pair.client, owned(pair.count)))
+    p50_p99 = {name: [round(quantiles(took, n=100)[mark], 3) for mark in (49, 98)] for name, took in took_ms.items()}
+    figures |= p50_p99
     for pair in pairs:
-        p50, p99 = middle[f"arp_{pair.count}_ms"]
-        alone, one = middle[f"arp_{pair.count}_undisturbed_ms"], middle["arp_1_undisturbed_ms"]
-        measured = f"p50 {p50} ms, p99 {p99} ms; undisturbed {alone[0]}, {alone[1]}"
-        shares = (p50 / 0.1, p99 / 0.5, alone[0] / (1.1 * one[0]))
+        p50, p99 = p50_p99[f"arp_{pair.count}_ms"]
+        undisturbed, with_one_ip = p50_p99[f"arp_{pair.count}_undisturbed_ms"], p50_p99["arp_1_undisturbed_ms"]
+        measured = f"p50 {p50} ms, p99 {p99} ms; undisturbed {undisturbed[0]}, {undisturbed[1]}"
+        shares = (p50 / 0.1, p99 / 0.5, undisturbed[0] / (1.1 * with_one_ip[0]))
         yield Row(f"ARP reply, {pair.count} addresses", measured, "p50 <= 0.10, p99 <= 0.5, as with 1 address (10 %)", shares)
 
 

@@ -109,7 +109,7 @@ def _packet_sockets(stage: Stage) -> int:
     """Return how many packet sockets of the measured node see IPv4 traffic."""
     _, *lines = stage.run(MEASURED, "cat", "/proc/net/packet", check=False).splitlines()
     protocols = [line.split()[3] for line in lines]
-    return sum(protocol in {"0003", "0800"} for protocol in protocols)
+    return sum(protocol in {"0003", "0800"} for protocol in protocols)  # ETH_P_ALL and ETH_P_IP.
 
 
 def _announce_from(stage: Stage, nodes: Sequence[str]) -> None:

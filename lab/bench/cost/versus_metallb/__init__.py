@@ -60,7 +60,7 @@ ROWS: Final = (
 
 def format_medians(row: str, runs: Sequence[Figures]) -> str:
     """Format a row with the medians of all runs, or return NOT_MEASURED."""
-    medians = {name: median(one[name] for one in runs if name in one) for name in {name for one in runs for name in one}}
+    medians = {name: median(run[name] for run in runs if name in run) for name in {name for run in runs for name in run}}
     try:
         return row.format_map(medians)
     except KeyError:
@@ -78,15 +78,15 @@ def _continue_on_error(what: str) -> Iterator[None]:
 
 async def _measure(where: Paths, product: str, options: argparse.Namespace) -> Figures:
     """One run. A part that fails leaves its rows out."""
-    found: Figures = {}
+    figures: Figures = {}
     async with Stage.opened(where) as stage:
         with _continue_on_error(f"{product}, installation"):
             await products.install_in_lab(stage, product)
-            this_run = parts.Run(stage, await parts.add_service(stage), options, found)
+            this_run = parts.Run(stage, await parts.add_service(stage), options, figures)
             for name in options.only:
                 with _continue_on_error(f"{product}, {name}"):
                     await PARTS[name](this_run)
-    return found
+    return figures
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -124,6 +124,6 @@ async def run(options: argparse.Namespace) -> None:
         runs["default" if ours else products.METALLB].append(pods)
     print(table.head(f"medians of {options.runs}", *(products.COMPARED.get(product, product) for product in runs)))
     for what, row in ROWS:
-        cells = [format_medians(row, found) for found in runs.values()]
+        cells = [format_medians(row, figures) for figures in runs.values()]
         if set(cells) != {NOT_MEASURED}:
             print(table.line(what, *cells))

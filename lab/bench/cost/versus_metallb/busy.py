@@ -38,6 +38,7 @@ LABELS: Final = {"service.kubernetes.io/service-proxy-name": "nobody"}
 def endpoints(stage: Stage, number: int, revision: int) -> list[dict[str, Any]]:
     """Return one endpoint per node; each revision replaces one of them."""
     ready, nodes = {"ready": True, "serving": True, "terminating": False}, stage.topology.nodes
+    # For each node, how often its Pod has been replaced. The nodes take turns.
     pods = [(revision + len(nodes) - 1 - place) // len(nodes) for place in range(len(nodes))]
     return [
         {"addresses": [f"10.{200 + pod % 50}.{number // 250}.{1 + number % 250}"], "nodeName": node.name, "conditions": ready}
@@ -58,7 +59,7 @@ async def _create(stage: Stage, number: int, labels: dict[str, str] = LABELS, **
 
 async def measure(run: Run) -> None:
     """Change endpoints at a steady rate; find the highest CPU and memory of any speaker in the last minute."""
-    stage, _, options, found = run
+    stage, _, options, figures = run
     services = options.services
     await many_services.add_pool(stage, ADDRESSES)
     async with following(stage.kube, WRITTEN) as (addresses, written):
@@ -76,10 +77,10 @@ async def measure(run: Run) -> None:
                     stage.kube.patch(ENDPOINT_SLICES, f"busy-{number}", patch, namespace=NAMESPACE), name="change"
                 )
                 await asyncio.sleep(began + 60 * (index + 1) / options.changes - time.monotonic())
-        found["busy_changes"] = 60 * options.changes / (time.monotonic() - began)
-        found["busy_percent"] = max(meter.percents())
-        found["busy_mib"] = max(map(process_stats.pss_mib, speakers))
-        print(f"minute {minute + 1}: {found['busy_percent']:.1f} % of a core, {found['busy_mib']:.0f} MiB", file=sys.stderr)
+        figures["busy_changes"] = 60 * options.changes / (time.monotonic() - began)
+        figures["busy_percent"] = max(meter.percents())
+        figures["busy_mib"] = max(map(process_stats.pss_mib, speakers))
+        print(f"minute {minute + 1}: {figures['busy_percent']:.1f} % of a core, {figures['busy_mib']:.0f} MiB", file=sys.stderr)
 
 
 async def _round(stage: Stage, numbers: range) -> None:

@@ -64,8 +64,8 @@ async def _owner(stage: Stage, address: str) -> str:
     """Wait until exactly one node has answered ARP for the IP for STABLE_S, and return it."""
 
     def settled() -> str | None:
-        replies = [one for one in stage.client.frames if one.sender == address and not one.gratuitous]
-        recent = {one.sender_mac for one in replies if one.at > time.monotonic() - STABLE_S}
+        replies = [frame for frame in stage.client.frames if frame.sender == address and not frame.gratuitous]
+        recent = {frame.sender_mac for frame in replies if frame.at > time.monotonic() - STABLE_S}
         stable = len(recent) == 1 and replies[0].at < time.monotonic() - STABLE_S
         return stage.owner_by_mac(recent.pop()) if stable else None
 
@@ -92,77 +92,77 @@ def _memory(stage: Stage) -> float:
 
 async def small(run: Run) -> None:
     """Measure the latency of single new Services."""
-    stage, _, _, found = run
-    found["memory_0_mib"] = _memory(stage)
-    services = [one async for one in first_service.run(stage, FIRST_SERVICES, logs=False)]
-    found["status_ms"] = 1000 * median(one.assigned_s for one in services)
-    found["answer_ms"] = 1000 * median(one.first_good_s for one in services)
+    stage, _, _, figures = run
+    figures["memory_0_mib"] = _memory(stage)
+    services = [service async for service in first_service.run(stage, FIRST_SERVICES, logs=False)]
+    figures["status_ms"] = 1000 * median(service.assigned_s for service in services)
+    figures["answer_ms"] = 1000 * median(service.first_good_s for service in services)
 
 
 async def death(run: Run) -> None:
     """Measure the outage when the announcing node loses power."""
-    stage, address, _, found = run
+    stage, address, _, figures = run
     try:
         _, gap = await node_death.outage(stage, address, await _owner(stage, address))
     finally:
         stage.heal()
-    found["outage_s"] = gap.length_s
+    figures["outage_s"] = gap.length_s
     await stage.until_speakers_ready()
     await _owner(stage, address)
 
 
 async def many(run: Run) -> None:
     """Create 1,000 Services, then measure the idle speakers, ARP and a controller restart."""
-    stage, address, options, found = run
+    stage, address, options, figures = run
     async with following(stage.kube, WRITTEN) as (addresses, written):
         controller = _controller(stage)
         before = process_stats.cpu_s(controller)
         await many_services.add_pool(stage)
-        one = await many_services.appear(stage)
+        creation = await many_services.appear(stage)
         names = [name for name in addresses.seen if name.startswith("many-")]
-        found["assigned_s"] = max(addresses.got[name] for name in names) - max(addresses.seen[name] for name in names)
-        found["assigned_total_s"] = max(addresses.got[name] for name in names) - min(addresses.seen[name] for name in names)
-        found["writes"] = written.count(*written.at)
-        found["controller_cpu_s"] = process_stats.cpu_s(controller) - before
-        found["speakers_cpu_s"] = one.cpu_s
+        figures["assigned_s"] = max(addresses.got[name] for name in names) - max(addresses.seen[name] for name in names)
+        figures["assigned_total_s"] = max(addresses.got[name] for name in names) - min(addresses.seen[name] for name in names)
+        figures["writes"] = written.count(*written.at)
+        figures["controller_cpu_s"] = process_stats.cpu_s(controller) - before
+        figures["speakers_cpu_s"] = creation.cpu_s
         speakers = stage.speakers().values()
         meter = CpuMeter(speakers)
         await asyncio.sleep(options.seconds)
-        found["rest_percent"] = mean(meter.percents())
-        found["rest_mib"] = mean(map(process_stats.rss_mib, speakers))
-        found["memory_1000_mib"] = _memory(stage)
-        await _arp(stage, address, found)
-        await _restart(stage, addresses, written, found)
+        figures["rest_percent"] = mean(meter.percents())
+        figures["rest_mib"] = mean(map(process_stats.rss_mib, speakers))
+        figures["memory_1000_mib"] = _memory(stage)
+        await _arp(stage, address, figures)
+        await _restart(stage, addresses, written, figures)
 
 
-async def _arp(stage: Stage, address: str, found: Figures) -> None:
+async def _arp(stage: Stage, address: str, figures: Figures) -> None:
     """Measure ARP reply latency and throughput for one IP."""
     speaker = stage.speakers()[await _owner(stage, address)]
     target = [IPv4Address(address)]
     with arp.open_socket(stage.topology.netns(stage.topology.client.name), "eth0") as client:
-        found["arp_us"] = 1000 * median(took for _ in range(ROUNDS) for took in arp.latencies(client, target))
-        _, found["arp_per_s"], found["arp_cpu_us"] = arp.flood(client, target * 200, lambda: process_stats.cpu_s(speaker))
+        figures["arp_us"] = 1000 * median(took for _ in range(ROUNDS) for took in arp.latencies(client, target))
+        _, figures["arp_per_s"], figures["arp_cpu_us"] = arp.flood(client, target * 200, lambda: process_stats.cpu_s(speaker))
 
 
-async def _restart(stage: Stage, addresses: Addresses, written: Writes, found: Figures) -> None:
+async def _restart(stage: Stage, addresses: Addresses, written: Writes, figures: Figures) -> None:
     """Restart the controller, and time a Service that is created meanwhile."""
     old, name = _controller(stage), "after-restart"
     os.kill(old, signal.SIGTERM)
-    ended = Path(f"/proc/{old}")
-    await until(lambda: not ended.exists(), "the controller's end", timeout_s=LIMIT_S)
+    old_process = Path(f"/proc/{old}")
+    await until(lambda: not old_process.exists(), "the controller's end", timeout_s=LIMIT_S)
     began = time.perf_counter()
     await stage.create_service(name)
     await addresses.until(lambda: name in addresses.got)
-    found["restart_s"] = process_stats.age_s(_controller(stage)) - (time.perf_counter() - addresses.got[name])
+    figures["restart_s"] = process_stats.age_s(_controller(stage)) - (time.perf_counter() - addresses.got[name])
     await written.until_quiet()
-    found["restart_writes"] = written.count(*written.at, since=began)
+    figures["restart_writes"] = written.count(*written.at, since=began)
 
 
 async def routed(run: Run) -> None:
     """Measure BGP with two routers; without BFD, which MetalLB only has with FRR."""
-    stage, address, _, found = run
-    routes = [one async for one in bgp.first_route(stage, FIRST_ROUTES, bfd=None)]
-    found["route_ms"] = 1000 * median(one.routed[ROUTER] for one in routes)
+    stage, address, _, figures = run
+    routes = [route async for route in bgp.first_route(stage, FIRST_ROUTES, bfd=None)]
+    figures["route_ms"] = 1000 * median(route.routed[ROUTER] for route in routes)
     async with peered(stage, bfd=None):
         router, before, lost = stage.routers.daemons[ROUTER], stage.speakers(), set[str]()
 
@@ -173,7 +173,7 @@ async def routed(run: Run) -> None:
 
         restart = asyncio.create_task(_restart_speakers(stage), name="restart")
         await until(back, "a session of every speaker again", timeout_s=LIMIT_S)
-        found["sessions_s"] = max(map(process_stats.age_s, stage.speakers().values()))
+        figures["sessions_s"] = max(map(process_stats.age_s, stage.speakers().values()))
         await restart
     await _restart_speakers(stage)  # So that BGP state does not count in later memory figures.
     await stage.until_speakers_ready()
