@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from config.model import EXCLUDE_LABEL, NodeName, PoolName, ServiceKey
+from config.rules import INGRESS_CONTROLLER
 from metallb_py.kube import objects
 from metallb_py.kube.error_isolation import Failures
 from metallb_py.kube.objects import ObjectKey, View
@@ -86,6 +87,20 @@ def test_unchanged_input_gives_no_changes() -> None:
     before = harness.observer.world
     assert not harness.observe()
     assert harness.observer.world is before
+
+
+@pytest.mark.parametrize(
+    "edit", [{"metadata": {"annotations": {INGRESS_CONTROLLER: "false"}}}, {"spec": {"selector": {"app": "traefik"}}}]
+)
+def test_listeners_hear_when_a_service_becomes_or_stops_being_an_ingress_controller(edit) -> None:
+    harness = ObserverHarness()
+    harness.services(service("web", "192.0.2.10"))
+    harness.observe()
+    heard = []
+    harness.observer.listeners.append(heard.extend)
+    harness.services(service("web", "192.0.2.10", **edit))
+    harness.observe()
+    assert heard == [WEB]
 
 
 def test_a_service_that_drains_here_is_decided_again_when_its_replacement_is_lost() -> None:
