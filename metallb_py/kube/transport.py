@@ -309,6 +309,7 @@ class Transport:
             async with asyncio.timeout_at(reply.deadline):
                 return await reply.response.read()
         except (aiohttp.ClientError, OSError) as error:
+            self._needs_new_connections |= isinstance(error, TimeoutError)
             raise Unreachable(
                 f"{reply.response.url.path}: the response was interrupted: {_describe(error)}", phase="exchange"
             ) from error

@@ -87,8 +87,8 @@ async def watch_until_it_fails(then: bytes, timeout_s: float) -> None:
             seen.set()
 
 
-@pytest.mark.parametrize("whose", ["the request's", "the caller's"])
-async def test_after_one_timeout_no_other_dead_connection_is_tried(whose: str) -> None:
+@pytest.mark.parametrize(("whose", "begins"), [("the request's", b""), ("the request's", CHUNKED), ("the caller's", b"")])
+async def test_after_one_timeout_no_other_dead_connection_is_tried(whose: str, begins: bytes) -> None:
     pooled: set[object] = set()
     all_open, hung = asyncio.Event(), asyncio.Event()
 
@@ -100,6 +100,7 @@ async def test_after_one_timeout_no_other_dead_connection_is_tried(whose: str) -
                 all_open.set()
             await all_open.wait()
         elif connection in pooled:
+            await line.raw(begins)
             await asyncio.Event().wait()
         await line.answer(200, {})
 
