@@ -38,11 +38,11 @@ def write(documents: Sequence[Object], writer: ResourceWriter) -> Iterable[Field
 
 def _pool(group: FieldReader, interfaces: list[str], writer: ResourceWriter) -> None:
     spec = group.inner("spec")
-    for elsewhere in {"netbox", "external"} & spec.value.keys():
+    for elsewhere in sorted({"netbox", "external"} & spec.value.keys()):
         spec.warn(elsewhere, "external IPAM is not supported", "create an IPAddressPool with a dedicated range")
     namespaces = spec.strings("namespaces")
     name = group.ref.name
-    for where in {"local", "remote"} & spec.value.keys():
+    for where in sorted({"local", "remote"} & spec.value.keys()):
         pool = spec.inner(where)
         ranges = [pool] if "pool" in pool.value else []  # The format from before dual-stack.
         for field in RANGES:
