@@ -71,8 +71,8 @@ class Table:
         """Renew the lease. Return False if the table did not take the datagram, as after a firewall's `flush ruleset`."""
         if not self.loaded:
             return True
-        passed_the_table = self._send(b"lease")  # The rule that renews the lease drops the datagram.
-        return not passed_the_table
+        escaped_the_rule = self._send(b"lease")  # The rule that renews the lease drops the datagram.
+        return not escaped_the_rule
 
     async def listing(self) -> str:
         """Return the table without the elements of its named sets; nothing if it does not exist.

@@ -138,7 +138,7 @@ class DataPath:
         self.state = state
         self._bursts = 0
         self._in_vain = 0
-        self._misses = 2 if state is DataPathState.SUSPECT else 0
+        self._misses = 2 if state is DataPathState.SUSPECT else 0  # Two misses lead to SUSPECT.
 
     # Replies
 
@@ -226,6 +226,7 @@ class DataPath:
         return probes, telling_controls
 
     def _missed(self, group: ProbeGroup, world: World, probed: list[Syn], controls: list[Syn]) -> None:
+        """Record a round in which no probe was answered. The answered `controls` are evidence against the node."""
         self._misses += 1
         self._evidence.update((syn.service, syn.address) for syn in controls)
         ambiguous = [(service, address) for service, address in self._evidence if service in self._ambiguous]
@@ -250,14 +251,18 @@ class DataPath:
                 self._judge(group, world, confirmed=bool(controls))
 
     def _should_work(self, group: ProbeGroup) -> bool:
+        """Return whether the path is known to be meant to work: a probe has passed, or the node has a fault already."""
         return self._proven_with is not None or self._node in group.faulty
 
     def _suspect(self, group: ProbeGroup) -> None:
-        by_design = group.except_in and not self._should_work(group)  # Routed traffic may be meant for another interface.
+        """Start the bursts that decide a suspicion, unless it is not for this speaker to decide."""
+        is_routed_group = bool(group.except_in)
+        by_design = is_routed_group and not self._should_work(group)  # Routed traffic may be meant for another interface.
         may_judge = self.is_observer and not by_design
         self._enter(DataPathState.SUSPECT if may_judge else DataPathState.INCONCLUSIVE)
 
     def _judge(self, group: ProbeGroup, world: World, *, confirmed: bool) -> None:
+        """Weigh a burst in which no probe was answered. It is `confirmed` if a control was."""
         self._bursts += 1
         if confirmed:
             self._in_vain = 0
@@ -266,7 +271,7 @@ class DataPath:
                 self._enter(DataPathState.FAILING)
         elif not self._needs_cross_check(group, world):  # The application is down, or does not admit this node.
             self._in_vain += 1
-            self._misses = 1
+            self._misses = 1  # The count starts again with this round.
             self._evidence.clear()
         elif (self._node, Check.NOT_FORWARDING) in group.accused:  # The node's cross-check has confirmed it.
             self._enter(DataPathState.FAILING)
@@ -387,7 +392,7 @@ class DataPath:
                 self._enter(DataPathState.UNTESTED)
             return [*self._reachability.probe(group, mac)]
         needed_ips = {group.peers[control] for control in group.controls(self._node)}
-        if compared or self._misses:
+        if compared or self._misses:  # The last control may have left, so that only a cross-check can decide.
             first_service, _ = targets[0]
             awaited_control = self._has_control and self.state is DataPathState.INCONCLUSIVE
             self._has_control = bool(group.controls(self._node, first_service))
@@ -428,7 +433,10 @@ class DataPath:
         return [Notify(control, request) for control in group.controls(self._node)]
 
     def _targets(self, group: ProbeGroup, world: World) -> Iterator[_Target]:
-        """Yield the Services to probe, each with its IP: first the one that answered last, then the others in turn."""
+        """Yield the Services to probe, each with its IP: first the one that answered last, then the others in turn.
+
+        If that canary can no longer be probed, forget it, and what its probes have shown.
+        """
         canary = self._canary_service(world)
         canary_address = None if canary is None else self._probed_address(canary, group)
         if canary is not None and canary_address is not None:

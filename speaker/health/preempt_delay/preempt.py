@@ -61,7 +61,7 @@ class PreemptTimer:
         if not is_new_outage:
             return
         if self._hold_down is None or self._hold_down.is_stable(now):
-            self._hold_down = HoldDown(0.0)
+            self._hold_down = HoldDown(0.0)  # A first dropout costs no wait, but is remembered.
             return
         self._hold_down.double(at_least_s=self._delay_s)
         self.ends_at = math.inf
@@ -76,16 +76,21 @@ class PreemptTimer:
         if self.state is PreemptState.BOOTING and is_ready:
             self._wait(PreemptState.AFTER_BOOT, self._delay_s, now, others_stayed=others_stayed)
         if self._hold_down is not None and now >= self._dropout_ends_at:
-            self._dropout_ends_at = math.inf
-            wait_s = self._hold_down.length_s
-            if wait_s or self.state is PreemptState.WAIVED:
-                self._wait(PreemptState.AFTER_DROPOUTS, wait_s, now, others_stayed=others_stayed)
-            if self.state is PreemptState.WAIVED:  # All nodes were away, so this one's next wait must not grow.
-                self._hold_down.length_s = 0.0
-            self._hold_down.start(now)
+            self._end_dropout(self._hold_down, now, others_stayed=others_stayed)
         if now >= self.ends_at:
             self.state = None
             self.ends_at = math.inf
+
+    def _end_dropout(self, hold_down: HoldDown, now: float, *, others_stayed: bool) -> None:
+        """Start the wait after a dropout. For a first one it lasts 0 s, and does not replace a wait that is running."""
+        self._dropout_ends_at = math.inf
+        is_repeated = hold_down.length_s > 0
+        has_no_other_wait = self.state is PreemptState.WAIVED
+        if is_repeated or has_no_other_wait:
+            self._wait(PreemptState.AFTER_DROPOUTS, hold_down.length_s, now, others_stayed=others_stayed)
+            if not others_stayed:  # The fault was not this node's, so its next wait must not grow.
+                hold_down.length_s = 0.0
+        hold_down.start(now)
 
     def _wait(self, state: PreemptState, wait_s: float, now: float, *, others_stayed: bool) -> None:
         if others_stayed:

@@ -10,6 +10,9 @@ A *route* is the next hops of some hash buckets. A packet goes through the chain
     to                       sends the packet to that node, through the tunnel
 
 A method returns the *verdict* that enters its chain, such as "goto route-0". The verdict `accept` keeps a packet on this node.
+
+A bucket's *server* is the node that gets its new connections, and its *ring* adds the nodes that drain old ones. The TTL says
+how far a packet has come: at least TO_SERVER_TTL from the client, less on its way to the server, below RING_TTL in the ring.
 """
 
 from __future__ import annotations
@@ -156,7 +159,8 @@ class ForwardChains:
         """Return the verdict for IP fragments after the first. They have no ports, so they follow the first one.
 
         Example: a first fragment goes to node a, which adds a hash of its datagram and of a to the set `fragments`.
-        A later fragment tries that hash with each neighbor in turn, and matches with a.
+        A later fragment tries that hash with each neighbor in turn, and matches with a. The hash also covers the TTL limit,
+        so that the fragment gets the same TTL as the first, and takes the same way from there.
         """
         family = self._family
         self._table.sets["fragments"] = fingerprint_set(1 << 16, timeout_s=2)
