@@ -1,13 +1,14 @@
 #!/bin/sh
 # Build the manual as a site in dist/manual (see docs/conf.py). Fails on a broken link or a page that is in no index.
-# Sphinx gets its own virtual environment. Needs Python 3.11 or newer, but not root.
+# Sphinx gets its own virtual environment. Needs no root.
 set -eu
 cd "$(dirname "$0")/.."
 site=dist/manual
 venv=build/manual
 if ! cmp --quiet tools/requirements/docs.txt "$venv/docs.txt"; then
     rm -rf "$venv"
-    "${PYTHON3:-python3}" -m venv "$venv"
+    python3=$(sh tools/python.sh)
+    "$python3" -m venv "$venv"
     "$venv/bin/pip" install --quiet --disable-pip-version-check --require-hashes --only-binary :all: -r tools/requirements/docs.txt
     cp tools/requirements/docs.txt "$venv"
 fi

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Build the image, and push it as REGISTRY/metallb-py:TAG. Then push the chart, which names that image, as
-# oci://REGISTRY/charts/metallb-py. Needs Podman and Helm, both logged in to the registry, and Python 3.11 or newer.
+# oci://REGISTRY/charts/metallb-py. Needs Podman and Helm, both logged in to the registry.
 # TAG defaults to the chart's appVersion. ARCHITECTURES=amd64 builds only that one.
 set -eu
 cd "$(dirname "$0")/.."
@@ -10,10 +10,10 @@ cannot() { printf 'publish: %s\n' "$1" >&2; exit 2; }
 case ${1:-} in
     ''|-*|*://*) cannot 'usage: tools/publish.sh REGISTRY [TAG], where REGISTRY is like registry.example.org/team' ;;
 esac
-for program in podman helm python3; do
+for program in podman helm; do
     command -v "$program" >/dev/null || cannot "$program is missing; install it, and run this again"
 done
-python3 -c 'import tomllib' 2>/dev/null || cannot "Python 3.11 or newer is needed, this is $(python3 -V)"
+python3=$(sh tools/python.sh)
 
 # Registries reject upper case, which the name of an account may have.
 registry=$(printf '%s' "${1%/}" | tr '[:upper:]' '[:lower:]')
@@ -29,7 +29,7 @@ base=$(podman build --quiet --target base .)
 for architecture in ${ARCHITECTURES:-amd64 arm64}; do
     podman build --build-arg "BASE=$base" --platform "linux/$architecture" --manifest "$manifest_list" .
 done
-python3 -m tools.release chart --name "$image" --to "$work"
+"$python3" -m tools.release chart --name "$image" --to "$work"
 
 # The image comes first, so that no chart names an image that is missing.
 podman manifest push --all "$manifest_list" "docker://$image"

@@ -7,7 +7,6 @@ import io
 import json
 import re
 import shutil
-import sys
 import tarfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -49,18 +48,10 @@ class Image:
 
 def choose_builder(wanted: str) -> str:
     """Return one of BUILDERS."""
-    if wanted == OWN_BUILDER or (not wanted and _runs_debians_python()):
+    own_builder_works = shutil.which("apt-get") and contents.can_compile()
+    if wanted == OWN_BUILDER or (not wanted and own_builder_works):
         return OWN_BUILDER
     return engine.find(wanted, "to build the image")
-
-
-def _runs_debians_python() -> bool:
-    """Return whether this Python has the version that apt would put into the image, whose bytecode it must compile."""
-    if not shutil.which("apt-get"):
-        return False
-    policy = shell.attempt(["env", "LC_ALL=C", "apt-cache", "policy", "python3-minimal"]).stdout
-    offered = re.search(r"Candidate: 3\.(\d+)", policy)
-    return offered is None or int(offered[1]) == sys.version_info.minor  # Without package lists, the build finds out.
 
 
 def build(builder: str, architectures: Sequence[str]) -> Image:
@@ -105,14 +96,14 @@ def _build_with_apt(architecture: str) -> None:
             shell.WORK,
         ],
         f"the build for {architecture} failed",
-        "It needs your distribution's mirror and PyPI. BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
+        "It needs your distribution's mirror, conda-forge and PyPI. BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
         timeout_s=shell.TRANSFER_TIMEOUT_S,
     )
 
 
 def _build_with_engine(program: str, architecture: str, archive: Path) -> None:
     failure = f"the build for {architecture} failed"
-    remedy = "It needs Docker Hub, Debian's mirrors and PyPI. For another architecture, Docker also needs qemu-user-static."
+    remedy = "It needs Docker Hub, Debian's mirrors, conda-forge and PyPI. For another architecture, Docker also needs qemu-user-static."
     build_command = [program, "build", "-f", "Containerfile"]
     if program == "podman":  # With this machine's base image, named by its ID, another architecture needs no emulation.
         command = [program, "build", "--quiet", "--target", "base", "."]

@@ -1,4 +1,4 @@
-"""The image's system layer, from Debian or Ubuntu packages: Python, setpriv, nft and conntrack; no shell or package manager.
+"""The image's system layer, from Debian or Ubuntu packages: glibc, setpriv, nft and conntrack; no shell or package manager.
 
 apt resolves, downloads and verifies the packages for any architecture, using the host's sources and private state directories.
 A third-party source neither replaces a package of the distribution, nor fails the build.
@@ -24,33 +24,26 @@ from tools.release import elf
 from tools.release.distribution import Distribution
 from tools.release.files import DIRECTORY, File, Tree, cached_dir, file_lock
 
-WANTED: Final = (
-    "base-files", "ca-certificates", "conntrack", "libgcc-s1", "libpython3-stdlib", "nftables", "python3-minimal", "util-linux",
-)  # fmt: skip
-"""The packages that apt is asked for. Of their dependencies, only those that match NEEDED or LIBRARY are downloaded."""
-NEEDED: Final = re.compile(
-    r"base-files|ca-certificates|conntrack|libgcc-s1|nftables|util-linux|python3[.\d]*-minimal|libpython3\.\d+-(minimal|stdlib)"
-)
-"""The packages that are always in the image; libgcc is for the wheels. Other libraries are added if these link to them."""
+WANTED: Final = ("base-files", "ca-certificates", "conntrack", "libgcc-s1", "libsqlite3-0", "nftables", "util-linux")
+"""The packages that are always in the image; libgcc is for the wheels, and SQLite for pyroute2.
+
+Of their dependencies, those that match LIBRARY are downloaded, and added if these link to them.
+"""
 LIBRARY: Final = re.compile(r"z?lib.+")
 
 LISTS_MAX_AGE_S: Final = 3600.0
 
-_MODULES: Final = "_curses|_curses_panel|_dbm|_crypt|nis|ossaudiodev|readline|audioop|_test|_xx|xx"
 UNUSED: Final = re.compile(
     # Shared data, except certificates and licenses.
     r"usr/share/(?!ca-certificates/|common-licenses/|doc/[^/]+/copyright$)"
-    # Parts of Python's standard library.
-    r"|usr/lib/python3[^/]*/(test|idlelib|lib2to3|ensurepip|distutils|pydoc_data|tkinter|turtledemo|unittest/test|curses|config-)"
-    rf"|usr/lib/python3[^/]*/lib-dynload/({_MODULES})"
-    # Plugins of glibc and OpenSSL.
-    r"|usr/lib/[^/]+/(gconv|audit|engines-3|ossl-modules/legacy)"
+    # Plugins of glibc.
+    r"|usr/lib/[^/]+/(gconv|audit)"
     # Helpers and system integration.
     r"|usr/libexec/|usr/lib/(mime|valgrind|systemd|udev|init)"
     # Configuration, except the distribution's identity and the dynamic linker's.
     r"|etc/(?!os-release|debian_version|ld\.so)"
-    # Programs, except the four that the image runs.
-    r"|usr/s?bin/(?!python3|(setpriv|nft|conntrack)$)"
+    # Programs, except the three that the image runs.
+    r"|usr/s?bin/(?!(setpriv|nft|conntrack)$)"
     # Everything below the other top-level directories.
     r"|(boot|dev|home|media|mnt|opt|proc|root|run|srv|sys|tmp|var)/"
 )
@@ -132,7 +125,7 @@ def _update_lists(distribution: Distribution, environment: Mapping[str, str]) ->
 
 
 def _may_be_needed(name: str) -> bool:
-    return bool(NEEDED.fullmatch(name) or LIBRARY.fullmatch(name))
+    return name in WANTED or bool(LIBRARY.fullmatch(name))
 
 
 def _with_libraries(available: Mapping[Package, Tree]) -> dict[Package, Tree]:
@@ -142,7 +135,7 @@ def _with_libraries(available: Mapping[Package, Tree]) -> dict[Package, Tree]:
         for path in files:
             _, _, file_name = path.rpartition("/")
             provider[file_name] = package
-    chosen = [package for package in available if NEEDED.fullmatch(package.name)]
+    chosen = [package for package in available if package.name in WANTED]
     for package in chosen:  # Grows during iteration.
         for path, file in available[package].items():
             for soname in elf.needed(file.content or b""):
@@ -223,7 +216,6 @@ def system(installed: Mapping[Package, Tree]) -> Tree:
         tree[f"var/lib/dpkg/status.d/{package.name}"] = File(package.control.encode())  # Scanners look here.
     return tree | {
         "etc/ssl/certs/ca-certificates.crt": File(bundle),
-        "usr/lib/ssl/cert.pem": File(link="/etc/ssl/certs/ca-certificates.crt"),
         "etc/passwd": File(b"root:x:0:0:root:/:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"),
         "etc/group": File(b"root:x:0:\nnobody:x:65534:\n"),
         "etc/nsswitch.conf": File(b"passwd: files\ngroup: files\nhosts: files dns\n"),

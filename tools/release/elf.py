@@ -1,4 +1,4 @@
-"""Reads which shared libraries a 64-bit little-endian ELF file needs (elf(5)). The build uses the standard library only."""
+"""Reads and strips 64-bit little-endian ELF files (elf(5)). The build uses the standard library only."""
 
 from __future__ import annotations
 
@@ -28,3 +28,18 @@ def needed(content: bytes) -> set[str]:
                 end = content.index(0, start)
                 sonames.add(content[start:end].decode())
     return sonames
+
+
+def stripped(content: bytes) -> bytes:
+    """Return an ELF file without what follows its last segment: symbols, debugging data and the section table.
+
+    The file still runs, but needed() no longer works on it. Any other file is returned as it is.
+    """
+    if not content.startswith(_MAGIC):
+        return content
+    table, entry_size, count = struct.unpack_from("<32xQ14xHH", content)  # e_phoff, e_phentsize and e_phnum.
+    segments = [struct.unpack_from("<8xQ16xQ", content, table + index * entry_size) for index in range(count)]
+    kept = bytearray(content[: max(offset + size for offset, size in segments)])
+    struct.pack_into("<Q", kept, 40, 0)  # e_shoff
+    struct.pack_into("<HH", kept, 60, 0, 0)  # e_shnum and e_shstrndx
+    return bytes(kept)

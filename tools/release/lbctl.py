@@ -22,7 +22,7 @@ SYSTEMS: Final = {
     "darwin-arm64": ["macosx_11_0_arm64"],
 }
 """The wheels for each system and machine, by Python's names."""
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.14", "3.15")
 PURE: Final = (
     "aiohappyeyeballs", "aiohttp", "aiosignal", "attr", "frozenlist", "idna", "multidict", "prometheus_client", "propcache",
     "argcomplete", "jinja2", "markupsafe", "rich", "typing_extensions.py", "yaml", "yarl",

@@ -17,7 +17,13 @@ from tools.release.product import Product
 TYPES: Final = "application/vnd.oci.image"
 RUN: Final[Mapping[str, Any]] = {
     "Entrypoint": ["metallb-py"],
-    "Env": ["PATH=/usr/bin", "PYTHONUNBUFFERED=1", "PYTHONDONTWRITEBYTECODE=1", "TMPDIR=/dev/shm"],
+    "Env": [
+        "PATH=/usr/bin",
+        "PYTHONUNBUFFERED=1",
+        "PYTHONDONTWRITEBYTECODE=1",
+        "TMPDIR=/dev/shm",
+        "SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt",  # Python's OpenSSL would look below the path of its build.
+    ],
     "User": "65534:65534",
     "WorkingDir": "/",
 }

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from tools.release import interpreter
 from tools.release.contents import Contents
 from tools.release.debian import Package
 from tools.release.files import Tree
@@ -24,7 +25,7 @@ def sbom(image: Contents) -> Mapping[str, Any]:
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
-        "components": [system, *debs, *(_wheel(files) for files in image.wheels.values())],
+        "components": [system, *debs, *map(_conda, image.python), *(_wheel(files) for files in image.wheels.values())],
         "dependencies": [{"ref": name, "dependsOn": [deb["bom-ref"] for deb in debs]}],
     }
 
@@ -44,6 +45,11 @@ def _deb(package: Package, distribution: str, release: str) -> Mapping[str, Any]
         {"name": "aquasecurity:trivy:SrcVersion", "value": source_version},
     ]
     return _library(package.name, package.version, purl) | {"properties": properties}
+
+
+def _conda(package: interpreter.Package) -> Mapping[str, Any]:
+    qualifiers = urlencode({"build": package.build, "channel": "conda-forge", "subdir": package.subdir})
+    return _library(package.name, package.version, f"pkg:conda/{package.name}@{package.version}?{qualifiers}")
 
 
 def _wheel(files: Tree) -> Mapping[str, Any]:

@@ -16,6 +16,7 @@ from tools.release.wheels import host_architecture
 COMMANDS: Final = (
     *(("/usr/bin/metallb-py", program, "--help") for program in ("controller", "speaker", "lbctl")),
     ("/usr/bin/python3", "-c", "import cryptography.x509, exabgp.version, pyroute2, speaker.spawner, ssl"),
+    ("/usr/bin/python3", "-c", "import bz2, ctypes, _decimal, lzma, _uuid, zlib"),
     *((program, "--version") for program in ("/usr/bin/setpriv", "/usr/sbin/nft", "/usr/sbin/conntrack")),
 )
 

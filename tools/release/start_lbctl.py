@@ -43,8 +43,8 @@ def _build_of(name: str) -> str:
 
 def start() -> int:
     """Run lbctl; return the exit status."""
-    if sys.version_info < (3, 11):  # noqa: UP036 - this file is started by whatever python3 the user has
-        sys.exit(f"lbctl: needs Python 3.11 or newer, this is {platform.python_version()}")
+    if sys.version_info < (3, 14):  # noqa: UP036 - this file is started by whatever python3 the user has
+        sys.exit(f"lbctl: needs Python 3.14 or newer, this is {platform.python_version()}")
     archive = Path(__file__).parent
     try:
         caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")

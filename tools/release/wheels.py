@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from tools.release.files import File, Tree, cached_dir
-from tools.release.product import ROOT
+from tools.release.interpreter import PREFIX
+from tools.release.product import PYTHON, ROOT
 
-PACKAGES: Final = "usr/lib/python3/dist-packages"
-"""The folder that Debian's Python searches, also with -I."""
+PACKAGES: Final = f"{PREFIX}/lib/python{PYTHON}/site-packages"
 MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
 UNUSED: Final = re.compile(
     r".*\.(pyi|pyx|pxd|c|h)$|(.*/)?tests?/|[^/]+\.data/(scripts|data|headers)/|[^/]+\.dist-info/(RECORD|REQUESTED)"
@@ -29,13 +29,13 @@ def host_architecture() -> str:
     return architectures.get(platform.machine(), platform.machine())
 
 
-def wheels(architecture: str, python: str, folder: Path) -> dict[str, Tree]:
-    """Return the wheels for an architecture and a Python version (as 3.11): name and version → their files below PACKAGES."""
+def wheels(architecture: str, folder: Path) -> dict[str, Tree]:
+    """Return the wheels for an architecture: name and version → their files below PACKAGES."""
     machine = MACHINES[architecture]
     platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(36, 16, -1)]
     platforms.append(f"manylinux2014_{machine}")
     installed = {}
-    for name, files in download(platforms, python, folder / "wheels").items():
+    for name, files in download(platforms, PYTHON, folder / "wheels").items():
         installed[name] = {f"{PACKAGES}/{path}": file for path, file in files.items()}
     return installed
 
