@@ -33,7 +33,7 @@ def show(value: object) -> str:
     """Return the value as JSON text, shortened for messages."""
     try:
         text = json.dumps(value, ensure_ascii=False, default=str, sort_keys=True)
-    except (RecursionError, TypeError, ValueError):  # Nested too deep, keys that cannot be sorted, a number of 4,300 digits.
+    except RecursionError, TypeError, ValueError:  # Nested too deep, keys that cannot be sorted, a number of 4,300 digits.
         return "(cannot be shown)"
     return sanitize(text, SHOWN_MAX)
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -59,8 +59,6 @@ from config.rules import (
     peer_rules,
     pool_rules,
 )
-
-M = TypeVar("M")
 
 STRUCTS: Final[Mapping[str, type[ConfigObject]]] = {
     "IPAddressPool": IPAddressPool,
@@ -361,7 +359,7 @@ def _config(
     """Combine the best revisions into a Config; also return which revision of each object is in effect."""
     active: dict[ObjectRef, ConfigObject] = {}
 
-    def admit(kind: str, validator: Validator[Any], as_model: Callable[[Any], M]) -> tuple[M, ...]:
+    def admit[M](kind: str, validator: Validator[Any], as_model: Callable[[Any], M]) -> tuple[M, ...]:
         return tuple(_admit(candidates[kind], validator, as_model, active, collector))
 
     # Each kind comes after those that it refers to.
@@ -397,7 +395,7 @@ def _config(
     return config, active
 
 
-def _admit(
+def _admit[M](
     candidates: list[_Candidate],
     validator: Validator[Any],
     as_model: Callable[[Any], M],

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 
@@ -36,8 +36,6 @@ from config.values import (
     split_list,
     widest_cidr,
 )
-
-T_contra = TypeVar("T_contra", contravariant=True)
 
 BASIC_AUTH: Final = "kubernetes.io/basic-auth"
 ALLOWED_REMEDY: Final = f"{COMMUNITY_REMEDY}, with * for any number, or * alone"
@@ -97,13 +95,13 @@ class ValidationContext(msgspec.Struct, frozen=True, kw_only=True):
         return matches_any(compiled, self.nodes.get(self.node, {}))
 
 
-class Validator(Protocol[T_contra]):
+class Validator[T](Protocol):
     """Checks the revisions of one kind."""
 
-    def findings(self, ref: ObjectRef, revision: T_contra) -> Iterator[Finding]:
+    def findings(self, ref: ObjectRef, revision: T) -> Iterator[Finding]:
         """Yield the conflicts of a revision with those accepted so far."""
 
-    def accept(self, ref: ObjectRef, revision: T_contra) -> None:
+    def accept(self, ref: ObjectRef, revision: T) -> None:
         """Remember a revision that is in effect."""
 
 

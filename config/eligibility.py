@@ -7,12 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from enum import Enum, auto
-from typing import TypeVar
 
 from config.model import BgpAdvertisement, IPAddress, L2Advertisement, NodeName, PoolName
 from config.selectors import selects
-
-A = TypeVar("A", L2Advertisement, BgpAdvertisement)
 
 
 class Obstacle(Enum):
@@ -25,7 +22,9 @@ class Obstacle(Enum):
     NO_LOCAL_ENDPOINT = auto()
 
 
-def selecting(advertisements: Iterable[A], pool: PoolName, labels: Mapping[str, str]) -> tuple[A, ...]:
+def selecting[A: (L2Advertisement, BgpAdvertisement)](
+    advertisements: Iterable[A], pool: PoolName, labels: Mapping[str, str]
+) -> tuple[A, ...]:
     """Return the advertisements that select a pool and a Service with these labels, on whichever nodes."""
     of_pool = (advertisement for advertisement in advertisements if pool in advertisement.pools)
     return tuple(advertisement for advertisement in of_pool if selects(advertisement.service_selectors, labels))

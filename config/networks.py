@@ -51,7 +51,7 @@ def read(text: str) -> Networks | None:
         by_interface = json.loads(text)
         for name, subnets in by_interface.items():
             networks.update((InterfaceName(name), ip_network(subnet)) for subnet in subnets)
-    except (ValueError, TypeError, AttributeError, RecursionError):
+    except ValueError, TypeError, AttributeError, RecursionError:
         return None
     return frozenset(networks)
 

@@ -39,7 +39,7 @@ async def is_intact(client: KubeClient, namespace: str) -> bool | None:
     try:
         await client.list_all(IP_ADDRESS_POOLS, namespace=namespace, field_selector=MATCH_NOTHING)
         namespaces = await client.list_all(NAMESPACES, field_selector=f"metadata.name={namespace}")
-    except (NotFound, Forbidden, Unauthorized):
+    except NotFound, Forbidden, Unauthorized:
         return False
     except KubeError:
         return None

@@ -11,7 +11,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -38,8 +38,6 @@ RECHECK_SOON_S: Final = 0.5
 RECHECK_S: Final = 60.0
 OPTIONAL: Final = frozenset({"Node", "ConfigurationState", "Gateway"})
 """The kinds that an OptionalWatch fills, and that the first decisions wait for."""
-
-T = TypeVar("T", bound=KeyedObject)
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -197,7 +195,7 @@ class NodeStores(msgspec.Struct):
             del self._gateways[name]
 
 
-class OptionalWatch(Generic[T]):
+class OptionalWatch[T: KeyedObject]:
     """An informer for a kind that RBAC may forbid; the store then stays empty and counts as synced.
 
     `others_synced` says whether all required kinds have been listed. `consequence` is logged if the watch is not allowed.

@@ -101,7 +101,7 @@ class Paths:
         """Return the State of the running supervisor, or of one that was killed."""
         try:
             return msgspec.json.decode(self.state.read_bytes(), type=State)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     @property

@@ -10,11 +10,10 @@ import contextlib
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Final, TypeVar, overload
+from typing import Final, overload
 
 from lab.paths import LabError
 
-T = TypeVar("T")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
 TIMEOUT_S: Final = 180.0
@@ -25,7 +24,7 @@ class WaitTimeoutError(LabError):
     """The condition did not hold in time."""
 
 
-def wait_for(condition: Callable[[], T | None], what: str = "", *, timeout_s: float = TIMEOUT_S, retry: Errors = ()) -> T:
+def wait_for[T](condition: Callable[[], T | None], what: str = "", *, timeout_s: float = TIMEOUT_S, retry: Errors = ()) -> T:
     """Block until the condition holds; raise WaitTimeoutError, which names `what`, if it does not in time."""
     poll = _Poll(what or _name(condition), timeout_s)
     while True:
@@ -36,11 +35,11 @@ def wait_for(condition: Callable[[], T | None], what: str = "", *, timeout_s: fl
 
 
 @overload
-async def until(
+async def until[T](
     condition: Callable[[], Awaitable[T | None]], what: str = ..., *, timeout_s: float = ..., retry: Errors = ...
 ) -> T: ...
 @overload
-async def until(condition: Callable[[], T | None], what: str = ..., *, timeout_s: float = ..., retry: Errors = ...) -> T: ...
+async def until[T](condition: Callable[[], T | None], what: str = ..., *, timeout_s: float = ..., retry: Errors = ...) -> T: ...
 async def until(condition: Callable[[], object], what: str = "", *, timeout_s: float = TIMEOUT_S, retry: Errors = ()) -> object:
     """Like wait_for(), in an event loop. The condition may be a coroutine function."""
     poll = _Poll(what or _name(condition), timeout_s)

@@ -6,7 +6,7 @@ import argparse
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,8 +23,6 @@ from metallb_py.kube.errors import Forbidden, KubeError
 from metallb_py.kube.objects import KeyedObject, Pod
 from metallb_py.kube.resources import INGRESSES, PODS, Resource
 from speaker.lost_pods import has_claim
-
-T = TypeVar("T", bound=KeyedObject)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +91,7 @@ async def _read(client: KubeClient, facts: Facts, namespace: str) -> Application
     return Applications(ingresses, pods, tuple(denied), routing, pod_settings, volumes, deployments, drivers, references)
 
 
-async def _optional(client: KubeClient, resource: Resource[T], forbidden: list[str]) -> tuple[T, ...]:
+async def _optional[T: KeyedObject](client: KubeClient, resource: Resource[T], forbidden: list[str]) -> tuple[T, ...]:
     """Return all objects of a kind, or none if that fails. Without the permission, its name is added to `forbidden`."""
     try:
         listing = await client.list_all(resource)

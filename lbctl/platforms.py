@@ -154,7 +154,7 @@ def k3s_arguments(annotations: Mapping[str, str]) -> list[str]:
     """Return the arguments of k3s on the Node with these annotations, with each flag apart from its value."""
     try:
         listed = json.loads(annotations.get(_K3S_ARGUMENTS, "[]"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     if not isinstance(listed, list):
         return []

@@ -206,7 +206,7 @@ class Agent:
             try:
                 async with asyncio.timeout(timeout_s):
                     answers = await loop.getaddrinfo(host, port)
-            except (OSError, UnicodeError, TimeoutError):
+            except OSError, UnicodeError, TimeoutError:
                 continue
             for *_, socket_address in answers:
                 endpoints[Endpoint.of(str(socket_address[0]), port)] = None

@@ -12,14 +12,14 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from memberlist.errors import ConfigError
 from memberlist.extensions import NOTHING, PROFILE_NAMES, Extensions
 from memberlist.marker import MARK_MAX
 
-IPAddress: TypeAlias = IPv4Address | IPv6Address
-IPNetwork: TypeAlias = IPv4Network | IPv6Network
+type IPAddress = IPv4Address | IPv6Address
+type IPNetwork = IPv4Network | IPv6Network
 
 META_MAX: Final = 512  # bytes; Go refuses to start with more
 PORT: Final = 7946
@@ -312,7 +312,7 @@ def _negated_flag(value: object) -> bool:
     return not _flag(value)
 
 
-_Reader: TypeAlias = Callable[[object], object]
+type _Reader = Callable[[object], object]
 _OVERRIDES: Final[Mapping[str, tuple[str | None, _Reader]]] = {  # For each key of the file, the Config field and its parser.
     "TCPTimeout": ("stream_timeout_s", _duration),
     "IndirectChecks": ("indirect_checks", _count),

@@ -7,7 +7,7 @@ its other form is a name conflict there.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -145,5 +145,5 @@ class ErrorReply(msgspec.Struct, frozen=True):
     text: str
 
 
-Gossip: TypeAlias = Suspect | Alive | Dead
-Message: TypeAlias = Ping | IndirectPing | Ack | Nack | Gossip | UserMessage | ErrorReply | PushPull
+type Gossip = Suspect | Alive | Dead
+type Message = Ping | IndirectPing | Ack | Nack | Gossip | UserMessage | ErrorReply | PushPull

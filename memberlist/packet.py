@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -28,7 +28,7 @@ CRC_OVERHEAD: Final = 5
 _LABEL_MAX: Final = 255
 _PAD_MAX: Final = 16
 
-NonceSource: TypeAlias = Callable[[], bytes]  # 12 fresh unpredictable bytes at every call.
+type NonceSource = Callable[[], bytes]  # 12 fresh unpredictable bytes at every call.
 
 
 @dataclass(frozen=True, slots=True)

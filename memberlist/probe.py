@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 from enum import Enum, auto
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -91,7 +91,7 @@ class PingByStream(msgspec.Struct, frozen=True):
     deadline: float
 
 
-ProbeEffect: TypeAlias = Transmit | PingByStream | Effect
+type ProbeEffect = Transmit | PingByStream | Effect
 
 
 class StreamOutcome(Enum):

@@ -6,9 +6,7 @@ Randomness is injected so that a simulation can reproduce a run from its seed. N
 from __future__ import annotations
 
 from collections.abc import MutableSequence, Sequence
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 
 class Rng(Protocol):
@@ -30,6 +28,6 @@ class Rng(Protocol):
         """Put the elements into a random order, in place."""
         ...
 
-    def sample(self, population: Sequence[T], k: int) -> list[T]:
+    def sample[T](self, population: Sequence[T], k: int) -> list[T]:
         """Return k different elements in random order."""
         ...

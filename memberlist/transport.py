@@ -12,7 +12,7 @@ import select
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 import msgspec
 
@@ -108,7 +108,7 @@ class Sockets(Protocol):
         """Close a stream once its data is sent."""
 
 
-MakeSockets: TypeAlias = Callable[[Callable[[Input], None]], Sockets]
+type MakeSockets = Callable[[Callable[[Input], None]], Sockets]
 """Takes the function to which the sockets report."""
 
 
@@ -192,7 +192,7 @@ class Transport:
             return
         try:
             self._packets.sendto(data, (to.host, to.port))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass  # The send queue is full: treat it as packet loss.
         except OSError:
             self._report(PacketRefused(to))
@@ -340,7 +340,7 @@ class Transport:
     def _on_readable(self, stream: _Stream) -> None:
         try:
             data = stream.sock.recv(_CHUNK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as fault:
             self._end(stream, _FAILURES.get(fault.errno or 0, Failure.BROKEN))
@@ -363,7 +363,7 @@ class Transport:
                 return
         try:
             sent = stream.sock.send(stream.outgoing)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as fault:
             self._end(stream, _FAILURES.get(fault.errno or 0, Failure.BROKEN))

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 
@@ -138,8 +138,6 @@ _PUSH_PULL_HEADER: Final = (
 _USER_HEADER: Final = (Field(b"UserMsgLen", "length", Kind.SIGNED),)
 _COMPRESSED: Final = (Field(b"Algo", "algorithm", Kind.U8), Field(b"Buf", "buffer", Kind.BYTES))
 
-T = TypeVar("T")
-
 
 def encode(message: Message) -> bytes:
     """Return the type byte and body that Go would send; a UserMessage in its packet form."""
@@ -229,7 +227,7 @@ class Body:
             raise DecodeError(f"message exceeds the {self._bytes_max} bytes that this member accepts")
         self._unpacker.feed(data)
 
-    def read(self, message: type[T]) -> T:
+    def read[T](self, message: type[T]) -> T:
         """Read the map of a message class or NodeState."""
         return message(**self._map(FIELDS[message]))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -13,7 +13,7 @@ from speaker.health.reports import messages as health
 
 INFO_LENGTH_MAX: Final = 4096
 
-Message: TypeAlias = (
+type Message = (
     SpeakerInfo
     | StickyMessage
     | Findings
@@ -37,7 +37,7 @@ def decode(payload: bytes) -> Message | None:
             _ = message.buckets_by_ip
         if isinstance(message, RingAnswer):
             _ = message.absent_buckets
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return None
     is_too_long = isinstance(message, SpeakerInfo) and len(payload) > INFO_LENGTH_MAX
     return None if is_too_long else message

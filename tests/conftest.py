@@ -113,7 +113,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Function) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Function) -> Generator[None]:
     """After a failure on a shared lab or cluster, end the fixtures of all scopes, so that the next test gets new ones."""
     spoiled = True
     try:

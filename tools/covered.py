@@ -1,7 +1,6 @@
 """Runs pytest and enforces branch coverage of the I/O-free code: `python tools/covered.py [pytest arguments]`.
 
-[tool.metallb-py.pure] in pyproject.toml selects the files. Slipcover removes each probe once it is hit, so tests take a
-quarter longer; with coverage.py on Python 3.11 they would take three times as long.
+[tool.metallb-py.pure] in pyproject.toml selects the files. Slipcover removes each probe once it is hit, so it is fast.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ ROOT: Final = Path(__file__).parents[1]
 def main() -> int:
     """Run the tests and report; return the exit status."""
     if importlib.util.find_spec("slipcover") is None:
-        sys.stderr.write("Coverage is not measured: Slipcover is not installed. On arm64, it needs Python 3.12.\n")
+        sys.stderr.write("Coverage is not measured: Slipcover is not installed. It has no build for Python 3.15.\n")
         return pytest.main(sys.argv[1:])
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["metallb-py"]["covered"]
     pure = pure_files(ROOT) | {ROOT / name for name in settings["also"]}

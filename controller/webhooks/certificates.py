@@ -269,7 +269,7 @@ class CertificateRotator:
                 written = await self._client.create(SECRETS.raw(), body, namespace=self._namespace)
             else:
                 written = await self._client.update(SECRETS.raw(), self._secret, body, namespace=self._namespace)
-        except (Conflict, AlreadyExists, NotFound):
+        except Conflict, AlreadyExists, NotFound:
             return False
         self._secrets.put(written, full_fingerprint)  # The watch may lag, and then the old version would be renewed once more.
         return True
@@ -289,7 +289,7 @@ class CertificateRotator:
             patch["metadata"] = {"resourceVersion": raw.metadata.resource_version}
             try:
                 written = await self._client.patch(resource, name, patch, kind=PatchKind.MERGE, field_manager=FIELD_MANAGER)
-            except (Conflict, NotFound):
+            except Conflict, NotFound:
                 continue  # Changed since; the watch starts another step.
             store.put(written, full_fingerprint)
             self._log.info("webhook_authority_injected", object=f"{resource.kind} {name}")

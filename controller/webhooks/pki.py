@@ -85,7 +85,7 @@ def renewal(bundle: CertificateBundle | None, host: str, now: datetime) -> Renew
     try:
         ca_certificate = x509.load_pem_x509_certificates(bundle.ca)[0]
         ca_key = _key(bundle.ca_key)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return Renewal.BOTH
     if not _is_fresh(ca_certificate, now) or ca_certificate.public_key() != ca_key.public_key():
         return Renewal.BOTH
@@ -95,7 +95,7 @@ def renewal(bundle: CertificateBundle | None, host: str, now: datetime) -> Renew
         has_its_key = server.public_key() == _key(bundle.key).public_key()
         names_host = host in names.get_values_for_type(x509.DNSName)
         server.verify_directly_issued_by(ca_certificate)
-    except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature, x509.ExtensionNotFound):
+    except ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature, x509.ExtensionNotFound:
         return Renewal.SERVER
     if has_its_key and names_host and _is_fresh(server, now):
         return Renewal.NOTHING

@@ -51,5 +51,5 @@ class ControlPlanes:
         try:
             with self.request(path, timeout_s, node) as response:
                 return response.status == 200
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False

@@ -208,7 +208,7 @@ _API_VERSION: Final = {
 def _message(body: bytes) -> str:
     try:
         return str(msgspec.json.decode(body).get("message", ""))
-    except (msgspec.DecodeError, AttributeError):
+    except msgspec.DecodeError, AttributeError:
         return body.decode(errors="replace")
 
 

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -24,7 +24,6 @@ from lab.observation.frames import Arp
 from lab.paths import REPO_ROOT, LabError
 from lab.waiting import TIMEOUT_S, WaitTimeoutError, until, wait_for
 
-T = TypeVar("T")
 STEADY: Final = 200
 """So many requests in a row show that all paths to a web server work."""
 STEADY_PER_TARGET: Final = 30
@@ -163,7 +162,7 @@ class Client:
 
         wait_for(are_steady, "answers from the Services", retry=AssertionError)
 
-    async def until(self, found: Callable[[], T | None], what: str, *, limit_s: float = TIMEOUT_S) -> T:
+    async def until[T](self, found: Callable[[], T | None], what: str, *, limit_s: float = TIMEOUT_S) -> T:
         """Like lab.waiting.until(), but a timeout also says why the last request failed."""
         try:
             return await until(found, what, timeout_s=limit_s)

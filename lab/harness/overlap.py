@@ -160,6 +160,6 @@ def has_exited(pid: int) -> bool:
     """Return whether a process is gone. After a power cut, a container's process stays a zombie for a while."""
     try:
         status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
     return "State:\tZ" in status

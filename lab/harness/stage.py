@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from config.crd import WEBHOOK_SERVICE
 from lab.clients.kubeconfig import admin_credentials
@@ -26,8 +26,6 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError, NotFound
 from metallb_py.kube.objects import SERVICE_NAME_LABEL, KeyedObject
 from metallb_py.kube.resources import ENDPOINT_SLICES, SERVICES, Resource
-
-T = TypeVar("T", bound=KeyedObject)
 
 NAMESPACE: Final = "lab-scenarios"
 _OUR_CRDS: Final = (
@@ -142,7 +140,9 @@ class Stage(Cluster):
             await self.delete_service(name)
 
     @asynccontextmanager
-    async def watching(self, resource: Resource[T], namespace: str, note: Callable[[T], None]) -> AsyncIterator[None]:
+    async def watching[T: KeyedObject](
+        self, resource: Resource[T], namespace: str, note: Callable[[T], None]
+    ) -> AsyncIterator[None]:
         """Call `note` with each new version of an object within the context."""
 
         async def watch(version: str) -> None:

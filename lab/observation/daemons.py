@@ -53,7 +53,7 @@ async def _read(path: Path) -> dict[str, Any] | None:
             ):
                 document: dict[str, Any] = msgspec.json.decode(await answer.read())
                 return document
-    except (aiohttp.ClientError, TimeoutError, OSError, msgspec.DecodeError):
+    except aiohttp.ClientError, TimeoutError, OSError, msgspec.DecodeError:
         return None
 
 

@@ -47,7 +47,7 @@ def lines(file: Path) -> Iterator[dict[str, Any]]:
             facts = msgspec.json.decode(text[text.find(b"{") :])  # containerd writes a prefix.
             if isinstance(facts["mono"], float | int) and isinstance(facts["msg"], str):
                 yield facts
-        except (msgspec.DecodeError, KeyError, TypeError):
+        except msgspec.DecodeError, KeyError, TypeError:
             continue
 
 

@@ -58,7 +58,7 @@ async def attempt(probe: Probe, target: Target) -> bool:
                 assert target.running is not None
                 return await processes.exec_in(target.running, target.program, target.command) == 0
             return await _connect(target, probe.http_get)
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
 
 

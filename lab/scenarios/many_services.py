@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ from lab.waiting import until
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.resources import EVENTS, IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, SERVICE_L2_STATUSES
-
-T = TypeVar("T")
 
 SERVICES: Final = 1000
 NAMES: Final = tuple(f"many-{number}" for number in range(SERVICES))
@@ -146,7 +144,7 @@ def _cpu_s(processes: list[int]) -> list[float]:
     return [process_stats.cpu_s(pid) for pid in processes]
 
 
-async def for_each(some: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
+async def for_each[T](some: Iterable[T], act: Callable[[T], Awaitable[object]]) -> None:
     """Call `act` for each item, CONCURRENCY at a time."""
     todo = iter(some)
 

@@ -80,7 +80,7 @@ def call(
             connection.sendall(msgspec.json.encode(request) + b"\n")
             with connection.makefile("rb") as lines:
                 reply: dict[str, Any] = msgspec.json.decode(lines.readline())
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         raise LabError(f"no lab is up in {paths.root}; start one with: {LAB_COMMAND} up") from None
     except (OSError, msgspec.DecodeError) as error:
         raise LabError(f"the lab in {paths.root} is not responding ({error}); see {paths.supervisor_log}") from error

@@ -31,7 +31,7 @@ _DNS_QUERY: Final = bytes.fromhex("6c62 0000 0001 0000 0000 0000 00 0002 0001")
 """Asks for the NS records of the root, without recursion. A DNS server ignores an empty datagram, but replies to this."""
 _FIN_WAIT1: Final = 4  # Linux's TCP state while our FIN is not acknowledged. The state is the first byte of TCP_INFO.
 _RECVERR: Final = {4: (0, 11), 6: (41, 25)}
-"""The level and number of Linux's IP_RECVERR and IPV6_RECVERR, which Python names only from 3.14."""
+"""The level and number of Linux's IP_RECVERR and IPV6_RECVERR, which Python names only on Linux."""
 
 
 def observe(address: IPAddress, wanted: Mapping[int, int], timeout_s: float, udp_ports: Sequence[int]) -> Observation:
@@ -41,7 +41,7 @@ def observe(address: IPAddress, wanted: Mapping[int, int], timeout_s: float, udp
     """
     try:
         route = _route(address)
-    except (OSError, ValueError, LookupError, subprocess.SubprocessError):
+    except OSError, ValueError, LookupError, subprocess.SubprocessError:
         missing = "the route, the neighbor cache and ARP or NDP: they need Linux and the `ip` command of iproute2"
         seen = _try_ports(address, wanted, timeout_s, udp_ports)
         return replace(seen, skipped=(*seen.skipped, missing))
@@ -155,7 +155,7 @@ def _icmp_error(connection: socket.socket, version: int) -> IcmpError | None:
     connection.setblocking(False)
     try:
         _, [(_, _, report)], _, _ = connection.recvmsg(1, 512, socket.MSG_ERRQUEUE)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     sender = str(ip_address(report[20:24] if version == 4 else report[24:40]))
     icmp_type, icmp_code = report[5:7]  # The fields ee_type and ee_code.

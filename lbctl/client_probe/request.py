@@ -58,7 +58,7 @@ def resolve(host: str) -> tuple[str, ...]:
         return (str(ip),)
     try:
         answers = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return ()
     return tuple(dict.fromkeys(str(address[0]) for *_, address in answers))
 
@@ -106,9 +106,9 @@ class _Client:
             return replace(self._exchange, error=str(error.reason).replace("_", " ").lower())
         except ConnectionRefusedError:
             return replace(self._exchange, error="the connection is refused")
-        except (ConnectionError, EOFError):
+        except ConnectionError, EOFError:
             return replace(self._exchange, error="the server closes the connection")
-        except (ValueError, asyncio.LimitOverrunError):
+        except ValueError, asyncio.LimitOverrunError:
             return replace(self._exchange, error="the answer is not HTTP")
         except OSError:
             return replace(self._exchange, error="the IP is unreachable")

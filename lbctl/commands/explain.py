@@ -114,8 +114,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "httproute/NAME, ingressroute/NAME, a URL, or an error code such as LB012",
     )
     complete_names(subject, "services", codes.CODES)
-    name = parser.add_argument("name", help=argparse.SUPPRESS)
-    name.required = False  # With nargs="?", Python 3.11 rejects `svc -n shop web`.
+    parser.add_argument("name", nargs="?", help=argparse.SUPPRESS)
 
 
 def _print_code(code: codes.Code, output: str) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from config.model import ObjectRef
 
-T = TypeVar("T")
 Object = Mapping[str, Any]
 """A Kubernetes object, or a mapping in one."""
 
@@ -17,7 +16,7 @@ def reference(document: Any) -> ObjectRef:
     return ObjectRef(at(document, "kind", ""), at(document, "metadata.namespace", ""), at(document, "metadata.name", ""))
 
 
-def at(document: Any, path: str, default: T) -> T:
+def at[T](document: Any, path: str, default: T) -> T:
     """Return the value at a path such as `spec.template`; `default` if it is absent or has another type."""
     for name in path.split("."):
         document = document.get(name) if isinstance(document, Mapping) else None

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from config.text import MESSAGE_MAX, sanitize
 from controller.gateways.observe import GATEWAYS
@@ -22,9 +22,6 @@ from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import Forbidden, KubeError, NotFound, Unauthorized, Unreachable
 from metallb_py.kube.objects import KeyedObject, RawObject
 from metallb_py.kube.resources import Resource
-
-T = TypeVar("T", bound=KeyedObject)
-U = TypeVar("U")
 
 CONFIG_KINDS: Final = ("IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer", "BFDProfile", "Community")
 STATES: Final = resources.resource_of("ConfigurationState")
@@ -45,7 +42,9 @@ class _Reader:
         self.answered = False
         self.failure: KubeError | None = None
 
-    async def all(self, resource: Resource[T], where: str | None, field_selector: str = "") -> tuple[T, ...] | None:
+    async def all[T: KeyedObject](
+        self, resource: Resource[T], where: str | None, field_selector: str = ""
+    ) -> tuple[T, ...] | None:
         """Return all objects of a kind, or None. Without cluster-wide permission, one namespace is read into `partial`."""
         try:
             return await self._list(resource, where, field_selector)
@@ -82,7 +81,7 @@ class _Reader:
             by_key.update((event.key, event) for event in listed)
         return tuple(by_key.values())
 
-    async def _list(self, resource: Resource[T], where: str | None, field_selector: str = "") -> tuple[T, ...]:
+    async def _list[T: KeyedObject](self, resource: Resource[T], where: str | None, field_selector: str = "") -> tuple[T, ...]:
         listing = await self._client.list_all(resource, namespace=where, field_selector=field_selector)
         self.answered = True
         for malformed in listing.undecoded:
@@ -172,7 +171,7 @@ async def read_daemons(client: KubeClient, lb_namespace: str) -> tuple[Daemon, .
     return _parse_all(pods.items, parse_daemon) or ()
 
 
-async def try_list(
+async def try_list[T: KeyedObject](
     client: KubeClient, resource: Resource[T], namespace: str | None = None, **selectors: str
 ) -> tuple[T, ...] | None:
     """Return the objects of a kind that a result can do without; None if they cannot be listed."""
@@ -205,7 +204,7 @@ def facts_of(
     )
 
 
-def _parse_all(objects: Iterable[RawObject] | None, parse: Callable[[Mapping[str, Any]], U | None]) -> tuple[U, ...] | None:
+def _parse_all[U](objects: Iterable[RawObject] | None, parse: Callable[[Mapping[str, Any]], U | None]) -> tuple[U, ...] | None:
     """Apply `parse` to all objects, skipping malformed ones."""
     if objects is None:
         return None
@@ -213,7 +212,7 @@ def _parse_all(objects: Iterable[RawObject] | None, parse: Callable[[Mapping[str
     for raw in objects:
         try:
             parsed = parse(raw.document)
-        except (TypeError, ValueError, AttributeError, KeyError):
+        except TypeError, ValueError, AttributeError, KeyError:
             continue
         if parsed is not None:
             results.append(parsed)

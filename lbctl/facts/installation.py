@@ -99,7 +99,7 @@ async def namespaces(client: KubeClient, hint: str | None = None) -> list[str]:
         for namespace in scopes:
             try:
                 listing = await client.list_all(resource, namespace=namespace, label_selector=labels)
-            except (Forbidden, NotFound):
+            except Forbidden, NotFound:
                 continue
             if listing.items:
                 return sorted({marker.metadata.namespace for marker in listing.items})

@@ -7,12 +7,10 @@ import signal
 import threading
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Like asyncio.run(), but the loop handles SIGINT. The default handler may cancel a future while it is being completed."""
     in_main_thread = threading.current_thread() is threading.main_thread()
     handles_sigint = in_main_thread and callable(signal.getsignal(signal.SIGINT))

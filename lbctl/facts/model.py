@@ -14,7 +14,7 @@ from enum import StrEnum
 from functools import lru_cache
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from msgspec import UNSET, UnsetType
 
@@ -32,7 +32,6 @@ from metallb_py.status.speaker import SpeakerStatus
 
 Status = Mapping[str, Any]
 """The JSON of a /status, before it is decoded."""
-Section = TypeVar("Section")
 OUR_IMAGE: Final = "metallb-py"
 STATUS: Final = "/status"
 TRANSITION_MAX_S: Final = 120
@@ -464,7 +463,7 @@ class Facts:
         """Return the /status of a node's speaker. If that has not responded, all sections are unknown."""
         return self.speakers.get(node) or SpeakerStatus(node=node)
 
-    def sections(self, select: Callable[[SpeakerStatus], Section | UnsetType | None]) -> dict[str, Section]:
+    def sections[Section](self, select: Callable[[SpeakerStatus], Section | UnsetType | None]) -> dict[str, Section]:
         """Return one section of /status for each node where it is known and turned on, sorted by node."""
         selected = {node: select(status) for node, status in sorted(self.speakers.items())}
         return {node: section for node, section in selected.items() if section is not None and section is not UNSET}

@@ -18,7 +18,7 @@ def load(source: Path | str | bytes) -> list[Any] | None:
             return None
         data = source.read_bytes() if isinstance(source, Path) else source
         return [document for document in yaml_text.load_all(data) if document is not None]
-    except (OSError, yaml.YAMLError, ValueError, RecursionError):
+    except OSError, yaml.YAMLError, ValueError, RecursionError:
         return None
 
 

@@ -330,7 +330,7 @@ def stored_in(secret: Document, statuses: Container[str] = ("deployed",)) -> Ite
         helm_encoded = base64.b64decode(at(secret.value, "data.release", ""))  # Kubernetes encodes it a second time.
         compressed = base64.b64decode(helm_encoded)
         stored = json.loads(gzip.decompress(compressed))
-    except (ValueError, OSError, EOFError, zlib.error):
+    except ValueError, OSError, EOFError, zlib.error:
         return
     release = Release(Document(secret.file, None), Tool.HELM, at(stored, "name", ""), at(stored, "namespace", ""))
     _use_chart(release, at(stored, "chart.metadata", dict[str, Any]()), at(stored, "chart.values", dict[str, Any]()))

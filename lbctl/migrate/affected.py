@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from config import eligibility
 from config.compile import Compiled
@@ -19,7 +19,6 @@ from lbctl.documents.trees import Object, at, metadata_map, objects_at, referenc
 from lbctl.facts.model import parse_ips
 from lbctl.migrate.installed import Component
 
-T = TypeVar("T")
 IGNORE_EXCLUDE_LABEL: Final = "speaker.ignoreExcludeLB"
 ACCEPT_INCOMING: Final = "frr-k8s.frrk8s.frr.acceptIncomingBGPConnections"
 
@@ -38,7 +37,7 @@ class Installation:
         """The configuration as metallb-py reads it."""
         return self.compiled.config
 
-    def resources(self, kind: type[T]) -> dict[ObjectRef, T]:
+    def resources[T](self, kind: type[T]) -> dict[ObjectRef, T]:
         """Return the valid metallb.io resources of a kind."""
         return {ref: resource for ref, resource in self.compiled.valid.items() if isinstance(resource, kind)}
 

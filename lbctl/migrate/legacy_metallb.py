@@ -57,7 +57,7 @@ def settings(document: Object) -> FieldReader | None:
     if document.get("kind") == "ConfigMap" and isinstance(data, Mapping):
         try:
             text = yaml_text.load(str(data.get("config", "")))
-        except (yaml.YAMLError, ValueError, RecursionError):
+        except yaml.YAMLError, ValueError, RecursionError:
             return None
         return FieldReader(reference(document), text, "data.config") if _is_old(text) else None
     if _is_old(document):

@@ -9,14 +9,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from config.check import JSON_NAMES
 from config.model import ObjectRef
 from config.problem import Problem, Severity
 from lbctl.documents.trees import reference
-
-T = TypeVar("T")
 
 NO_COUNTERPART: Final = "no-counterpart"
 PATTERN: Final = re.compile(r"[-\w.:@]+\*?", re.ASCII)
@@ -39,7 +37,7 @@ class FieldReader:
     _read: set[str] = field(default_factory=set)
     _inside: dict[str, FieldReader] = field(default_factory=dict)
 
-    def get(self, name: str, default: T) -> T:
+    def get[T](self, name: str, default: T) -> T:
         """Return a field, or `default` if it is absent or has another type. A number is accepted as a string."""
         self._read.add(name)
         value = self.value.get(name)

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum, auto
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 from config.model import Selector
 from lbctl.routes.url import Url
 from metallb_py.kube.objects import Condition, RawObject
 
-T = TypeVar("T")
 CLASS_ANNOTATION: Final = "kubernetes.io/ingress.class"
 
 
@@ -231,7 +230,7 @@ class Gateway(Named):
     conditions: tuple[Condition, ...]
 
 
-Entry: TypeAlias = Ingress | Gateway | IngressRoute
+type Entry = Ingress | Gateway | IngressRoute
 """An object that a controller serves directly."""
 
 
@@ -256,7 +255,7 @@ class ListOutcome(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Listed(Generic[T]):
+class Listed[T]:
     """The objects of a kind that could be read."""
 
     items: tuple[T, ...] = ()

@@ -59,7 +59,7 @@ def alternatives(match: str) -> list[Rule]:
     except _MistakeError as error:
         hosts = re.findall(r"(?i:host)\w*\(\W*([\w.-]+)", match) or [""]
         return [replace(ANY_REQUEST, host=host.lower(), mistake=str(error)) for host in hosts]
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         pass
     return [replace(ANY_REQUEST, unknown=("its match",))]
 

@@ -97,7 +97,7 @@ class AccessReviewer:
         try:
             async with self._semaphore:
                 status = await self._review(token, path, verb)
-        except (KubeError, msgspec.DecodeError):
+        except KubeError, msgspec.DecodeError:
             return HTTPStatus.SERVICE_UNAVAILABLE
         ttl_s = ALLOWED_TTL_S if status is HTTPStatus.OK else DENIED_TTL_S
         self._cache[key] = _CacheEntry(status, now + ttl_s)

@@ -33,7 +33,7 @@ def valid_id_token(config: Mapping[str, Any]) -> str:
         payload = token.split(".")[1]
         claims = json.loads(base64.urlsafe_b64decode(payload + "=="))  # A JWT omits the padding.
         is_valid = "exp" not in claims or claims["exp"] > time.time() + EXPIRY_MARGIN_S
-    except (IndexError, TypeError, ValueError):
+    except IndexError, TypeError, ValueError:
         return ""
     return token if is_valid else ""
 

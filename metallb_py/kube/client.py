@@ -12,7 +12,7 @@ import functools
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from enum import Enum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -35,7 +35,6 @@ from metallb_py.kube.transport import CALL_LIMIT_S, JSON, Request, Transport
 
 __all__ = ["EventKind", "KubeClient", "PatchKind"]
 
-T = TypeVar("T", bound=KeyedObject)
 
 PAGE_SIZE: Final = 500
 LIST_LIMIT_S: Final = 60.0
@@ -90,18 +89,18 @@ class KubeClient(Transport):
         """Like stale_seconds, but only the stale kinds. For /status."""
         return {kind: silent_s for kind, silent_s in self.stale_seconds().items() if silent_s}
 
-    async def get(self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
+    async def get[T: KeyedObject](self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
         """Return one object."""
         response = await self._call("GET", resource.path(namespace=namespace, name=name))
         return decode_object(resource, response)
 
-    async def metadata(self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
+    async def metadata[T: KeyedObject](self, resource: Resource[T], name: str, namespace: str | None = None) -> T:
         """Return one object with only its metadata."""
         accept = f"{JSON};as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
         response = await self.call(Request("GET", resource.path(namespace=namespace, name=name), accept=accept), CALL_LIMIT_S)
         return decode_object(resource, response)
 
-    async def list(
+    async def list[T: KeyedObject](
         self, resource: Resource[T], *, namespace: str | None = None, label_selector: str = "", field_selector: str = ""
     ) -> tuple[list[T], str]:
         """Return all objects and the resource version of the list.
@@ -117,7 +116,7 @@ class KubeClient(Transport):
             raise Malformed(f"{resource.kind} {first.key}: {first.problem}")
         return listing.items, listing.resource_version
 
-    async def list_all(
+    async def list_all[T: KeyedObject](
         self,
         resource: Resource[T],
         *,
@@ -140,13 +139,13 @@ class KubeClient(Transport):
             # The list expired before its last page was read; an unpaginated list cannot expire.
             return await self._pages(resource, path, selectors)
 
-    async def current_version(self, resource: Resource[T], *, namespace: str | None = None) -> str:
+    async def current_version[T: KeyedObject](self, resource: Resource[T], *, namespace: str | None = None) -> str:
         """Return the resource version that etcd has now. It reads one object."""
         response = await self._call("GET", resource.path(namespace=namespace), query=[("limit", "1")])
         page, _ = decode_page(resource, response)
         return page.resource_version
 
-    async def _pages(self, resource: Resource[T], path: str, query: Sequence[tuple[str, str]]) -> Listing[T]:
+    async def _pages[T: KeyedObject](self, resource: Resource[T], path: str, query: Sequence[tuple[str, str]]) -> Listing[T]:
         items: list[T] = []
         undecoded: list[Undecoded] = []
         version = ""
@@ -161,7 +160,7 @@ class KubeClient(Transport):
             if not token:
                 return Listing(items, tuple(undecoded), version)
 
-    async def _whole_list(self, resource: Resource[T], request: Request) -> Listing[T]:
+    async def _whole_list[T: KeyedObject](self, resource: Resource[T], request: Request) -> Listing[T]:
         """Return an unpaginated list. The API server compresses it, unlike the events of a streaming list."""
         reader = ListReader(resource)
         try:
@@ -174,14 +173,16 @@ class KubeClient(Transport):
             raise Unreachable(f"GET {request.path}: the list did not end in {LIST_LIMIT_S:g} s", phase="exchange") from None
         return reader.end()
 
-    async def create(self, resource: Resource[T], body: object, *, namespace: str | None = None, dry_run: bool = False) -> T:
+    async def create[T: KeyedObject](
+        self, resource: Resource[T], body: object, *, namespace: str | None = None, dry_run: bool = False
+    ) -> T:
         """Create an object; `body` is a Struct or plain JSON values. A dry run passes admission, but stores nothing."""
         query = [("dryRun", "All")] if dry_run else []
         await self._prepare_write(resource)
         response = await self._call("POST", resource.path(namespace=namespace), query=query, body=body)
         return decode_object(resource, response)
 
-    async def patch(
+    async def patch[T: KeyedObject](
         self,
         resource: Resource[T],
         name: str,
@@ -202,7 +203,7 @@ class KubeClient(Transport):
         response = await self._call("PATCH", path, query=query, body=patch, content_type=kind.value)
         return decode_object(resource, response)
 
-    async def update(
+    async def update[T: KeyedObject](
         self, resource: Resource[T], name: str, body: object, *, namespace: str | None = None, subresource: str = ""
     ) -> T:
         """Replace an object; if the body has metadata.resourceVersion, only that revision is replaced."""
@@ -211,7 +212,7 @@ class KubeClient(Transport):
         response = await self._call("PUT", path, body=body)
         return decode_object(resource, response)
 
-    async def delete(
+    async def delete[T: KeyedObject](
         self,
         resource: Resource[T],
         name: str,
@@ -247,7 +248,7 @@ class KubeClient(Transport):
         except msgspec.DecodeError as error:
             raise Malformed(f"the token of {namespace}/{service_account} cannot be read: {error}") from error
 
-    async def watch(self, resource: Resource[T], **options: Any) -> AsyncGenerator[WatchEvent[T], None]:
+    async def watch[T: KeyedObject](self, resource: Resource[T], **options: Any) -> AsyncGenerator[WatchEvent[T]]:
         """Yield the events of open_watch(), bookmarks included, until the server ends the watch (after about `timeout_s`).
 
         Raises:
@@ -258,7 +259,7 @@ class KubeClient(Transport):
                 yield event
 
     @asynccontextmanager
-    async def open_watch(
+    async def open_watch[T: KeyedObject](
         self,
         resource: Resource[T],
         *,
@@ -268,7 +269,7 @@ class KubeClient(Transport):
         field_selector: str = "",
         timeout_s: float = 300.0,
         batched: bool = False,
-    ) -> AsyncGenerator[AsyncGenerator[WatchEvent[T], None], None]:
+    ) -> AsyncGenerator[AsyncGenerator[WatchEvent[T]]]:
         """Open a watch of what follows a resource version. The server has accepted it when the `with` block is entered.
 
         With `batched`, events may be delayed slightly under load, which saves CPU.
@@ -310,7 +311,7 @@ def _selectors(label_selector: str, field_selector: str) -> Sequence[tuple[str, 
     return [(name, text) for name, text in given if text]
 
 
-async def _events(resource: Resource[T], chunks: AsyncIterator[bytes]) -> AsyncGenerator[WatchEvent[T], None]:
+async def _events[T: KeyedObject](resource: Resource[T], chunks: AsyncIterator[bytes]) -> AsyncGenerator[WatchEvent[T]]:
     pending = b""
     async for chunk in chunks:
         *lines, pending = (pending + chunk).split(b"\n")

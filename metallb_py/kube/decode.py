@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import StrEnum
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -15,8 +15,6 @@ from config.kinds.meta import ObjectMeta
 from metallb_py.kube.errors import Malformed, Status, error_from_status
 from metallb_py.kube.objects import KeyedObject, ObjectKey, key_of
 from metallb_py.kube.resources import Resource, Unreadable
-
-T = TypeVar("T", bound=KeyedObject)
 
 
 class EventKind(StrEnum):
@@ -39,7 +37,7 @@ class Undecoded(msgspec.Struct, frozen=True):
     cause: Exception | None = None
 
 
-class Listing(msgspec.Struct, Generic[T], frozen=True):
+class Listing[T: KeyedObject](msgspec.Struct, frozen=True):
     """All objects of a kind at one moment. `resource_version` is where a watch continues."""
 
     items: list[T]
@@ -47,7 +45,7 @@ class Listing(msgspec.Struct, Generic[T], frozen=True):
     resource_version: str
 
 
-class WatchEvent(msgspec.Struct, Generic[T], frozen=True):
+class WatchEvent[T: KeyedObject](msgspec.Struct, frozen=True):
     """One line of a watch. `object` is None in a bookmark, and when the object could not be read (then `undecoded` is set)."""
 
     kind: EventKind
@@ -97,7 +95,7 @@ _NEXT_ITEM: Final = (b',{"metadata":', b',{"apiVersion":')
 BATCH_BYTES: Final = 1 << 18
 
 
-def decode_object(resource: Resource[T], document: bytes) -> T:
+def decode_object[T: KeyedObject](resource: Resource[T], document: bytes) -> T:
     """Return the object in a response.
 
     Raises:
@@ -109,7 +107,7 @@ def decode_object(resource: Resource[T], document: bytes) -> T:
         raise Malformed(f"{resource.kind} {_identify(document).key}: {error}") from error
 
 
-def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
+def decode_page[T: KeyedObject](resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
     """Return the objects in one page of a list, and the token for the next page; empty after the last.
 
     Raises:
@@ -129,7 +127,7 @@ def decode_page(resource: Resource[T], body: bytes) -> tuple[Listing[T], str]:
     return Listing(items, tuple(undecoded), page.metadata.resource_version), page.metadata.continue_
 
 
-class ListReader(Generic[T]):
+class ListReader[T: KeyedObject]:
     """Decodes an unpaginated list while it arrives, so that the document is never in memory as a whole.
 
     It cuts the buffer where an item seems to begin, and decodes what lies before. If that is no JSON, the cut was inside an
@@ -184,11 +182,11 @@ def _identify(document: bytes | msgspec.Raw) -> _Identified:
     """Identify an object that cannot be decoded. Its key is "?" if even its metadata is unreadable."""
     try:
         return _READ_IDENTITY.decode(document)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return _Identified(metadata=_Name(name="?"))
 
 
-def decode_event(resource: Resource[T], line: bytes) -> WatchEvent[T]:
+def decode_event[T: KeyedObject](resource: Resource[T], line: bytes) -> WatchEvent[T]:
     """Return the event in one line of a watch.
 
     Raises:

@@ -143,7 +143,7 @@ def error_from_response(code: int, body: bytes, *, retry_after: str = "") -> Kub
     """Return the error for a non-2xx response. A body that is not a Status, such as a proxy's page, becomes the message."""
     try:
         status = msgspec.json.decode(body, type=Status)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         beginning = body[: 4 * MESSAGE_LIMIT].decode("utf-8", "replace")  # A character has up to four bytes.
         one_line = " ".join(beginning.split())
         text = one_line[:MESSAGE_LIMIT]

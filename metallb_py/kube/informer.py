@@ -14,7 +14,7 @@ import asyncio
 import random
 from enum import Enum, auto
 from math import inf
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +30,6 @@ from metallb_py.kube.retry import START, Backoff, NextStep, Outcome, Step, StepR
 from metallb_py.kube.staleness import Freshness
 from metallb_py.kube.store import Fingerprint, Store
 from metallb_py.telemetry.log_protocol import Logger
-
-T = TypeVar("T", bound=KeyedObject)
 
 WATCH_S: Final = (27.0, 33.0)
 """The server ends each watch after a random time in this range, which proves that it is alive. The connection is reused."""
@@ -82,7 +80,7 @@ class _Restart(Enum):
     """It also serves a request for WATCH, because a new watch follows every list."""
 
 
-class Reflector(Generic[T]):
+class Reflector[T: KeyedObject]:
     """Mirrors one kind into one Store, optionally filtered by namespace or selector.
 
     With `consistent`, lists reflect all earlier writes; otherwise they come from the watch cache, which is much cheaper but may

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -93,10 +93,7 @@ class _Document(msgspec.Struct, frozen=True, kw_only=True, rename="kebab"):
     contexts: tuple[_NamedContext, ...] = ()
 
 
-T = TypeVar("T")
-
-
-class _Entry(msgspec.Struct, Generic[T], frozen=True):
+class _Entry[T](msgspec.Struct, frozen=True):
     """A cluster, user or context with its file. `where` is the start of its error messages."""
 
     value: T
@@ -192,10 +189,7 @@ class _Merged:
         raise CredentialsError(f'{self.source}: {kind} "{name}" not found; add it, or choose another context')
 
 
-S = TypeVar("S", _Cluster, _User)
-
-
-def _override(entry: S, changes: Mapping[str, Any]) -> S:
+def _override[S: (_Cluster, _User)](entry: S, changes: Mapping[str, Any]) -> S:
     """Return an entry with other values for some fields, given by their names in the file."""
     if not changes:
         return entry

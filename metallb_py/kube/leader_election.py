@@ -213,7 +213,7 @@ class LeaderElector:
         sent = self._clock()
         try:
             record, version = await self._write(put)
-        except (AlreadyExists, Conflict, NotFound):
+        except AlreadyExists, Conflict, NotFound:
             self.candidate.refused()
             self.tried.set()
         else:

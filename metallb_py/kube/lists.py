@@ -7,7 +7,7 @@ server supports. A streaming list (WatchList) is not compressed, and would be ei
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.decode import Listing
@@ -15,10 +15,8 @@ from metallb_py.kube.errors import Forbidden, KubeError, NotFound, Unauthorized,
 from metallb_py.kube.objects import KeyedObject
 from metallb_py.kube.resources import Resource
 
-T = TypeVar("T", bound=KeyedObject)
 
-
-async def list_for_reflector(
+async def list_for_reflector[T: KeyedObject](
     client: KubeClient, resource: Resource[T], scope: dict[str, Any], known: str, *, consistent: bool
 ) -> Listing[T]:
     """Return all objects: a consistent read if `consistent`, otherwise no older than the resource version `known`.

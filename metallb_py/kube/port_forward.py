@@ -15,7 +15,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aiohttp
 
@@ -28,8 +28,6 @@ PROTOCOL: Final = "v4.channel.k8s.io"
 DATA: Final = 0
 MAX_RESPONSE_BYTES: Final = 64 << 20
 LIMIT_S: Final = 15.0
-
-T = TypeVar("T")
 
 
 async def get(
@@ -139,10 +137,10 @@ class _TlsExchange:
     async def _receive(self) -> bytes:
         try:
             return await self._do(lambda: self._tls.read(1 << 16))
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+        except ssl.SSLZeroReturnError, ssl.SSLEOFError:
             return b""
 
-    async def _do(self, step: Callable[[], T]) -> T:
+    async def _do[T](self, step: Callable[[], T]) -> T:
         """Run a TLS operation, sending and receiving records until it completes."""
         while True:
             try:

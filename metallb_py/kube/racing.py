@@ -10,9 +10,7 @@ import asyncio
 import math
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 DELAY_S: Final = 0.1
 """The wait between the first attempts. Then it doubles with each, so a server that is only slow gets few of them."""
@@ -32,7 +30,7 @@ class Racer:
         """Expect that some attempts get no answer."""
         self._until = asyncio.get_running_loop().time() + RACE_FOR_S
 
-    async def connect(self, attempt: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None]) -> T:
+    async def connect[T](self, attempt: Callable[[], Coroutine[Any, Any, T]], discard: Callable[[T], None]) -> T:
         """Return the first connection that an attempt makes, and `discard` any other. Fail when no attempt is left."""
         loop = asyncio.get_running_loop()
         if loop.time() >= self._until:
@@ -60,10 +58,10 @@ class Racer:
                 task.add_done_callback(partial(_discard_result, discard))
 
 
-def _has_succeeded(task: asyncio.Task[T]) -> bool:
+def _has_succeeded[T](task: asyncio.Task[T]) -> bool:
     return task.done() and not task.cancelled() and task.exception() is None
 
 
-def _discard_result(discard: Callable[[T], None], task: asyncio.Task[T]) -> None:
+def _discard_result[T](discard: Callable[[T], None], task: asyncio.Task[T]) -> None:
     if _has_succeeded(task):
         discard(task.result())

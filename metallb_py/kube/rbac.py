@@ -25,7 +25,7 @@ async def is_rbac_ready(client: KubeClient, namespace: str) -> bool:
     """
     try:
         await client.list(IP_ADDRESS_POOLS, namespace=namespace, field_selector=MATCH_NOTHING)
-    except (Forbidden, Unauthorized):
+    except Forbidden, Unauthorized:
         return False
     except Unreachable:
         raise

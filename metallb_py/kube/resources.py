@@ -7,7 +7,7 @@ invalid object never stops the watch of the others.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -15,15 +15,12 @@ import msgspec
 from config.kinds import GROUP, KINDS
 from metallb_py.kube import objects
 
-T = TypeVar("T", bound=objects.KeyedObject)
-K = TypeVar("K", bound=objects.KeyedObject)
-
 
 class Unreadable(msgspec.DecodeError):
     """Decoding an object failed unexpectedly; the cause is the exception."""
 
 
-class Resource(msgspec.Struct, Generic[T], frozen=True):
+class Resource[T: objects.KeyedObject](msgspec.Struct, frozen=True):
     """A kind of object as the API serves it. `group` is empty for core/v1."""
 
     group: str
@@ -55,7 +52,7 @@ class Resource(msgspec.Struct, Generic[T], frozen=True):
         """Return the same kind, decoded to whole documents: a read before a PUT must lose nothing."""
         return Resource(self.group, self.version, self.plural, self.kind, objects.RawObject, self.namespaced)
 
-    def reduced(self, reduce: Callable[[T], K]) -> Resource[K]:
+    def reduced[K: objects.KeyedObject](self, reduce: Callable[[T], K]) -> Resource[K]:
         """Return the same kind, but keep only what this function returns for each object."""
         view: type[Any] = self.view
         return _Reduced(self.group, self.version, self.plural, self.kind, view, self.namespaced, reduce=reduce, whole=self)
@@ -68,7 +65,7 @@ class Resource(msgspec.Struct, Generic[T], frozen=True):
         """
         try:
             return self._read(document)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise
         except Exception as error:  # Nested too deep, or a bug of ours: only this object is affected.
             raise Unreadable(f"{type(error).__name__}: {error}") from error
@@ -86,7 +83,7 @@ class Resource(msgspec.Struct, Generic[T], frozen=True):
         return msgspec.convert(document, self.view)
 
 
-class _Reduced(Resource[K], frozen=True, kw_only=True):
+class _Reduced[K: objects.KeyedObject](Resource[K], frozen=True, kw_only=True):
     """A Resource whose objects are reduced as soon as they are decoded."""
 
     whole: Resource[Any]

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Generic, TypeVar
 
 from metallb_py.kube.objects import KeyedObject, ObjectKey, View
 
-T = TypeVar("T", bound=KeyedObject)
-
-Fingerprint = Callable[[T], object]
+type Fingerprint[T: KeyedObject] = Callable[[T], object]
 """The relevant part of an object: two objects with equal fingerprints lead to the same decisions."""
 
 
@@ -39,7 +36,7 @@ def generation_fingerprint(view: View) -> object:
     return (meta.uid, meta.generation, meta.labels, meta.deletion_timestamp)
 
 
-class Store(Generic[T]):
+class Store[T: KeyedObject]:
     """Objects by key. `synced` becomes true with the first complete list and stays so."""
 
     def __init__(self) -> None:
@@ -141,7 +138,7 @@ class Store(Generic[T]):
                 notify(key)
 
 
-def _differ(old: T, new: T, fingerprint: Fingerprint[T]) -> bool:
+def _differ[T: KeyedObject](old: T, new: T, fingerprint: Fingerprint[T]) -> bool:
     """Return whether two revisions may lead to different decisions. A new uid means a new object under an old name."""
     if old.uid != new.uid:
         return True

@@ -186,9 +186,7 @@ class Transport:
             await asyncio.sleep(wait_s)
 
     @asynccontextmanager
-    async def stream(
-        self, request: Request, limit_s: float, *, batched: bool = False
-    ) -> AsyncGenerator[AsyncGenerator[bytes, None], None]:
+    async def stream(self, request: Request, limit_s: float, *, batched: bool = False) -> AsyncGenerator[AsyncGenerator[bytes]]:
         """Yield the response body in chunks. The headers have arrived when the `with` block is entered.
 
         The stream fails when it is silent for `limit_s`. With `batched`, chunks are fewer and larger under load.
@@ -238,7 +236,7 @@ class Transport:
                 await self._reachable.wait()
 
     @asynccontextmanager
-    async def _until_reconnect(self, request: Request) -> AsyncGenerator[None, None]:
+    async def _until_reconnect(self, request: Request) -> AsyncGenerator[None]:
         """Interrupt the block with Abandoned when reconnect() is called."""
         timeout = asyncio.timeout(None)
         try:
@@ -318,7 +316,7 @@ class Transport:
 
     async def _chunks(
         self, request: Request, response: aiohttp.ClientResponse, limit_s: float, *, batched: bool
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         chunks = response.content.iter_any()
         rate = ChunkRate()
         while True:

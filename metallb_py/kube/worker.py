@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Mapping
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
-from metallb_py.kube.workqueue import K, QueueLimits, WorkQueue
+from metallb_py.kube.workqueue import QueueLimits, WorkQueue
 from metallb_py.status.daemon import PendingWrite
 from metallb_py.telemetry.log_protocol import Logger
 
@@ -25,7 +25,7 @@ FINISH_S: Final = 1.0
 """Grace period at shutdown for an action that must not be left half done."""
 
 
-class Worker(Generic[K]):
+class Worker[K: Hashable]:
     """Use: run() in a task; request(key) whenever there may be something to do."""
 
     def __init__(

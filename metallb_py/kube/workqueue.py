@@ -29,14 +29,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping
 from enum import Enum, auto
 from heapq import heappop, heappush
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
 from metallb_py.kube.errors import Conflict, KubeError, Unreachable
 from metallb_py.kube.retry import backoff_s
-
-K = TypeVar("K", bound=Hashable)
 
 CONFLICTS_IN_A_ROW_MAX: Final = 5
 """How often to retry a key at once after conflicts; then it waits, because somebody else keeps writing."""
@@ -118,7 +116,7 @@ class _Item(msgspec.Struct):
     since: float | None = None
 
 
-class WorkQueue(Generic[K]):
+class WorkQueue[K: Hashable]:
     """The queue. Invariants: an item with `at` is in the heap with it; `_busy` has the keys in a phase of _BUSY."""
 
     def __init__(self, limits: QueueLimits) -> None:

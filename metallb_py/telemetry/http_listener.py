@@ -15,14 +15,12 @@ import ssl
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from metallb_py.telemetry.log_protocol import Logger
-
-_T = TypeVar("_T")
 
 Handler = Callable[[web.BaseRequest, bytes], Awaitable[web.StreamResponse]]
 """Answers a request whose body has already been read."""
@@ -253,7 +251,7 @@ async def _accept(listener: socket.socket) -> socket.socket:
     return connection
 
 
-async def _when_readable(sock: socket.socket, read: Callable[[], _T]) -> _T:
+async def _when_readable[T](sock: socket.socket, read: Callable[[], T]) -> T:
     """Return the result of `read` as soon as it does not block."""
     loop = asyncio.get_running_loop()
     descriptor = sock.fileno()

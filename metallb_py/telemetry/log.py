@@ -123,7 +123,7 @@ class _Sink:
         try:
             self._stream.write(line + b"\n")
             self._stream.flush()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._silent = True  # The reader of our log has gone; the process continues without it.
 
     debug = info = warning = error = critical = exception = write

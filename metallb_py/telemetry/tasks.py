@@ -11,14 +11,12 @@ import random
 import selectors
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter
 
 from metallb_py.telemetry.log import get_logger
-
-R = TypeVar("R")
 
 SLOW_TURN_S: Final = 0.05
 """A memberlist probe must be answered within 0.5 s; one loop iteration may take a tenth of that."""
@@ -83,11 +81,10 @@ async def _restart_loop(
             return
 
 
-async def in_own_task(target: Callable[[], Awaitable[R]]) -> R:
+async def in_own_task[R](target: Callable[[], Awaitable[R]]) -> R:
     """Await `target` in its own task, for callers that must continue after it fails.
 
-    A TaskGroup that fails while waiting for its children leaves its task marked as cancelled. In Python 3.11.2 (Debian 12), the
-    next timeout in such a task ends it instead of raising TimeoutError.
+    A TaskGroup that fails while it is being cancelled raises the failure instead, and the caller would take that for a crash.
 
     Raises:
         asyncio.CancelledError: the caller was cancelled, even if the target suppressed that.
@@ -126,7 +123,9 @@ class TimingSelector(selectors.DefaultSelector):
         return ready
 
 
-def run(main: Coroutine[Any, Any, R], *, on_slow: Callable[[float], None] | None = None, slow_turn_s: float = SLOW_TURN_S) -> R:
+def run[R](
+    main: Coroutine[Any, Any, R], *, on_slow: Callable[[float], None] | None = None, slow_turn_s: float = SLOW_TURN_S
+) -> R:
     """Call asyncio.run, and report turns of the loop over `slow_turn_s` (to the log if `on_slow` is not given)."""
     selector = TimingSelector(slow_turn_s, on_slow or _log_slow)
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:

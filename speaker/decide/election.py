@@ -21,6 +21,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from heapq import nsmallest
+from ipaddress import IPv6Address
 
 import msgspec
 
@@ -326,7 +327,7 @@ def rank_hash(node: NodeName, address: IPAddress) -> bytes:
 
 
 def _suffix(address: IPAddress) -> bytes:
-    if address.version == 6 and address.ipv4_mapped is not None:
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         address = address.ipv4_mapped
     return f"#{address}".encode()
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import TypeAlias
 
 from config.model import NodeName
 from speaker.decide import penalties, sharing
@@ -17,7 +16,7 @@ from speaker.decide.health import LAST_RANK, Stopping
 from speaker.decide.sharing import Group
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 
-Penalties: TypeAlias = Mapping[NodeName, float]
+type Penalties = Mapping[NodeName, float]
 
 # Penalties for the endpoints of Services with `externalTrafficPolicy: Local`. They are added to the
 # node's health penalty, which is from 1 (degraded) to 3 (broken) for each IP.

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from config.model import IPAddress
 from speaker.decide.world import World
-
-Result = TypeVar("Result")
 
 _TABLES: Final = WeakKeyDictionary[World, defaultdict[Hashable, dict[Any, Any]]]()
 
@@ -27,7 +25,7 @@ def table(owner: Hashable, world: World) -> dict[Any, Any]:
     return tables[owner]
 
 
-def for_ip(compute: Callable[[IPAddress, World], Result], address: IPAddress, world: World) -> Result:
+def for_ip[Result](compute: Callable[[IPAddress, World], Result], address: IPAddress, world: World) -> Result:
     """Return `compute(address, world)`, and remember it if the IP is shared."""
     if len(world.sharers.get(address, ())) <= 1:
         return compute(address, world)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -41,7 +41,7 @@ class Mark(msgspec.Struct, frozen=True):
     may_be_paused: bool = False
 
 
-Effect: TypeAlias = SendToMembers | Mark
+type Effect = SendToMembers | Mark
 
 
 class _Incident(msgspec.Struct):

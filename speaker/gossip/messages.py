@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import TypeAlias
 
 import msgspec
 
@@ -70,9 +69,9 @@ class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", ta
     marking: bool = False
 
 
-SharedSample: TypeAlias = tuple[str, bool, bool]
+type SharedSample = tuple[str, bool, bool]
 """A Pod's Sample (steering/avoidance/replaceable/workload_samples.py), as (name of its nature, has_owner, is_stateless)."""
-SharedSamples: TypeAlias = Mapping[ServiceKey, Mapping[str, SharedSample]]
+type SharedSamples = Mapping[ServiceKey, Mapping[str, SharedSample]]
 """The samples of some Services, each by the name of its Pod."""
 
 

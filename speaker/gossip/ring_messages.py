@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import cached_property, lru_cache
 from ipaddress import ip_address
-from typing import TypeAlias
 
 import msgspec
 
@@ -73,8 +72,8 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
         return {node: _parse(buckets) for node, buckets in self.absent.items()}
 
 
-Message: TypeAlias = RingQuery | RingAnswer
-Outbox: TypeAlias = list[tuple[NodeName, Message]]
+type Message = RingQuery | RingAnswer
+type Outbox = list[tuple[NodeName, Message]]
 """Messages, each with its recipient."""
 
 

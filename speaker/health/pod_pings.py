@@ -11,7 +11,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from config.model import IPAddress
 from speaker.gossip.hosts.host_sockets import echo_request
@@ -35,7 +35,7 @@ class PodPing(Protocol):
         """Stop waiting for replies."""
 
 
-SendPodPing: TypeAlias = Callable[[IPAddress], PodPing]
+type SendPodPing = Callable[[IPAddress], PodPing]
 """Pings an address. Raises OSError if no socket can be opened; a missing route is only silence."""
 
 

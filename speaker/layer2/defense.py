@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from itertools import islice
-from typing import TypeVar
 
 import msgspec
 
@@ -55,8 +54,6 @@ FORGET_S = 3600.0
 """A conflict is no longer shown after this long without a claim."""
 CLAIMANTS_MAX = 16
 """How many claimants are tracked per IP; the least recent one is evicted."""
-
-_Key = TypeVar("_Key")
 
 
 class Defend(msgspec.Struct, frozen=True):
@@ -269,7 +266,7 @@ class Defense:
         return [ConflictReport(address, mac, conflict.interface, speaker, conflict.count, new_claims)]
 
 
-def _expired(deadlines: Mapping[_Key, float], now: float) -> list[_Key]:
+def _expired[Key](deadlines: Mapping[Key, float], now: float) -> list[Key]:
     """Return the keys that are due, of a mapping in deadline order."""
     keys = []
     for key, deadline in deadlines.items():

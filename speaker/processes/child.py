@@ -17,7 +17,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Final, NoReturn, Protocol, TypeAlias
+from typing import Final, NoReturn, Protocol
 
 import msgspec
 
@@ -63,7 +63,7 @@ class StartTimeout:
         self._step = min(self._step + 1, len(START_TIMEOUTS_S) - 1)
 
 
-Pipes: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Pipes = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class Program(Protocol):
@@ -355,13 +355,11 @@ async def until_lost() -> AsyncIterator[asyncio.TaskGroup]:
     """Open the group of the tasks that serve a child.
 
     When a task raises LostError, the group ends and raises that error itself.
-
-    `except*` would do, but on Python 3.11.2 (Debian 12) an exception raised inside it comes out in another group.
     """
     try:
         async with asyncio.TaskGroup() as group:
             yield group
-            await asyncio.Event().wait()  # The body must still run when a task fails; in_own_task() says why.
+            await asyncio.Event().wait()  # Only a failure or a cancellation ends the group.
     except ExceptionGroup as raised:
         lost, others = raised.split(LostError)
         if lost is None or others is not None:

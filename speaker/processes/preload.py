@@ -43,7 +43,7 @@ async def _has_bgp_peers(credentials: Credentials, namespace: str) -> bool:
                 peers = await client.list_all(resource_of("BGPPeer"), namespace=namespace, at_least=_FROM_WATCH_CACHE)
             finally:
                 await client.close()
-    except (CredentialsError, KubeError, TimeoutError):  # The speaker's watches will report it.
+    except CredentialsError, KubeError, TimeoutError:  # The speaker's watches will report it.
         return False
     return bool(peers.items)
 

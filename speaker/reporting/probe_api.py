@@ -88,7 +88,7 @@ class ProbeApi:
         requests = [verdict for verdict in verdicts if isinstance(verdict, DiagnosticProbe)]
         replies = await asyncio.gather(*map(self._probe, requests))
         connections = await self._connect(requests, replies)
-        results = map(self._render, requests, replies, connections)
+        results = map(self._render, requests, replies, connections, strict=False)
         answers = []
         for target, verdict in zip(targets, verdicts, strict=True):
             result = {"refusal": verdict} if isinstance(verdict, str) else next(results)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TypeVar
 
 from config.model import IPAddress, NodeName
 from metallb_py.status.layer2 import Candidacy, ClaimStatus, ElectionStatus, LinkStatus, SpeakerWorld
@@ -12,16 +11,13 @@ from speaker.decide.plan import Decision
 from speaker.decide.world import Link, World
 from speaker.layer2.defense import Conflict
 
-V = TypeVar("V")
-R = TypeVar("R")
-
 
 def by_family(address: IPAddress) -> tuple[int, int]:
     """Return a sort key for addresses: IPv4 first, then as numbers."""
     return address.version, int(address)
 
 
-def by_address(values: Mapping[IPAddress, V], render: Callable[[V], R]) -> Mapping[str, R]:
+def by_address[V, R](values: Mapping[IPAddress, V], render: Callable[[V], R]) -> Mapping[str, R]:
     """Return a JSON object keyed by IP, in address order."""
     return {str(address): render(values[address]) for address in sorted(values, key=by_family)}
 

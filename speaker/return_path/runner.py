@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 from config.gateway import ReturnPathNumbers
 from config.model import InterfaceName, IPAddress
@@ -22,8 +22,6 @@ from speaker.layer2.host.reverse_path import rp_filter
 from speaker.return_path import gateway, paths, strict_filter
 from speaker.return_path.kernel import ReturnPathKernel
 from speaker.return_path.paths import PATHS_MAX, ReturnPath
-
-T = TypeVar("T")
 
 INTERVAL_S: Final = 1.0
 """How soon a rule that another program has deleted comes back."""
@@ -275,7 +273,7 @@ def _key(path: ReturnPath) -> object:
     return path.next_hop, path.link.incarnation
 
 
-async def _error_of(step: Callable[[T], Awaitable[None]], subject: T) -> str:
+async def _error_of[T](step: Callable[[T], Awaitable[None]], subject: T) -> str:
     try:
         await step(subject)
     except OSError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 from prometheus_client import CollectorRegistry
 
@@ -17,7 +16,7 @@ from speaker.layer2.host.links import LinkWatch
 from speaker.reporting.metrics import Metrics
 from speaker.settings import Settings
 
-Tasks: TypeAlias = dict[str, Callable[[], Awaitable[object]]]
+type Tasks = dict[str, Callable[[], Awaitable[object]]]
 """Long-running tasks by name. The name appears in logs and as the `task` label of the restart metric."""
 
 

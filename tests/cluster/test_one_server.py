@@ -142,7 +142,7 @@ def answering_workload(netns, ip, port):
             connection.request("GET", "/")
             response = connection.getresponse()
             body = response.read().decode()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
     return body.partition("-")[0] if response.status == 200 else None
 

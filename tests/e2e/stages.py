@@ -5,15 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from lab.harness.stage import NAMESPACE, Stage
 from lab.waiting import until
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.resources import SERVICES
 from tests.support.labs import Lab
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -31,7 +28,7 @@ async def a_stage(lab: Lab, *services: str) -> AsyncIterator[Stage]:
                 await stage.delete_service(name)
 
 
-async def once_possible(act: Callable[[], Awaitable[T]], what: str) -> T:
+async def once_possible[T](act: Callable[[], Awaitable[T]], what: str) -> T:
     """Do something in the API as soon as it can be done; returns what came of it."""
 
     async def done() -> tuple[T]:

@@ -119,7 +119,7 @@ async def test_unprivileged_speaker_reports_the_missing_capability(lab: Lab, sta
         async def speak() -> bool:
             try:
                 found = [of_process(exabgp_of(lab, node.name)) for node in stage.topology.nodes]
-            except (AssertionError, FileNotFoundError):  # Not yet.
+            except AssertionError, FileNotFoundError:  # Not yet.
                 return False
             return all(nobody.items() <= one.items() for one in found)
 

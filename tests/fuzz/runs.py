@@ -8,14 +8,11 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _REPORT_EVERY = 100_000
 
 
-def drive(
+def drive[T](
     count: int,
     seed: int,
     next_input: Callable[[], T],

@@ -10,9 +10,7 @@ import heapq
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, ContextVar, copy_context
 from itertools import count
-from typing import Any, TypeVar
-
-R = TypeVar("R")
+from typing import Any
 
 
 class Process:
@@ -44,7 +42,7 @@ class Process:
             self.ended.set()
 
 
-class _Counted(Coroutine[Any, Any, R]):
+class _Counted[R](Coroutine[Any, Any, R]):
     """A coroutine that notifies its process at every suspension."""
 
     def __init__(self, inner: Coroutine[Any, Any, R], process: Process) -> None:
@@ -172,7 +170,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 continue
             try:
                 handle.context.run(handle.callback, *handle.arguments)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 raise
             except BaseException as error:  # noqa: BLE001 - as asyncio does
                 self.call_exception_handler({"message": f"Exception in callback {handle.callback}", "exception": error})
@@ -199,7 +197,7 @@ def _task(loop: asyncio.AbstractEventLoop, coroutine: Any, **more: Any) -> async
     return asyncio.Task(coroutine if process is None else _Counted(coroutine, process), loop=loop, **more)
 
 
-def run(main: Callable[[], Coroutine[Any, Any, R]]) -> R:
+def run[R](main: Callable[[], Coroutine[Any, Any, R]]) -> R:
     """Run it in a loop of its own."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main())

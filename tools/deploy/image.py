@@ -96,14 +96,16 @@ def _build_with_apt(architecture: str) -> None:
             shell.WORK,
         ],
         f"the build for {architecture} failed",
-        "It needs your distribution's mirror, conda-forge and PyPI. BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
+        "It needs your distribution's mirror, conda-forge and PyPI. "
+        "BUILDER=podman or BUILDER=docker builds the Containerfile instead.",
         timeout_s=shell.TRANSFER_TIMEOUT_S,
     )
 
 
 def _build_with_engine(program: str, architecture: str, archive: Path) -> None:
     failure = f"the build for {architecture} failed"
-    remedy = "It needs Docker Hub, Debian's mirrors, conda-forge and PyPI. For another architecture, Docker also needs qemu-user-static."
+    remedy = "It needs Docker Hub, Debian's mirrors, conda-forge and PyPI. "
+    remedy += "For another architecture, Docker also needs qemu-user-static."
     build_command = [program, "build", "-f", "Containerfile"]
     if program == "podman":  # With this machine's base image, named by its ID, another architecture needs no emulation.
         command = [program, "build", "--quiet", "--target", "base", "."]

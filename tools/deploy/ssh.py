@@ -260,7 +260,7 @@ def _with_typed_password(login: Login, later: Sequence[Login]) -> Login:
         try:
             with warnings.catch_warnings(action="error", category=getpass.GetPassWarning):  # Never read one with echo.
                 password = getpass.getpass(f"Password for sudo on {destination}{reuse}: ")
-        except (getpass.GetPassWarning, EOFError):
+        except getpass.GetPassWarning, EOFError:
             raise DeployError(
                 f"sudo on {destination} needs a password, and none was typed",
                 "Run this in a terminal, or log in as root, as in NODES=root@HOST, or as a user whose sudo needs no password.",

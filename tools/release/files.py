@@ -58,7 +58,7 @@ def compiled(tree: Mapping[str, File]) -> Tree:
             if _KEEPS_DOCSTRINGS not in f"/{path}":
                 _blank_docstrings(module)
             code = compile(module, f"/{path}", "exec", dont_inherit=True)
-        except (SyntaxError, ValueError):  # Templates and examples in libraries, which nobody imports.
+        except SyntaxError, ValueError:  # Templates and examples in libraries, which nobody imports.
             continue
         source = PurePosixPath(path)
         name = f"{source.parent}/__pycache__/{source.stem}.{_TAG}.pyc"

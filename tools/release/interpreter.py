@@ -115,7 +115,7 @@ def _members(archive: Path) -> Iterator[tuple[str, File]]:
     with zipfile.ZipFile(archive) as outer:
         parts = [outer.read(name) for name in outer.namelist() if name.endswith(".tar.zst")]
     for part in parts:
-        with tarfile.open(fileobj=io.BytesIO(part), mode="r:zst") as content:
+        with tarfile.open(fileobj=io.BytesIO(part)) as content:
             for entry in content:
                 if entry.issym():
                     yield entry.name, File(link=entry.linkname)

@@ -45,5 +45,5 @@ def _git(*arguments: str) -> str:
     """Return git's output about this checkout; empty without git, as in a source archive."""
     try:
         return subprocess.run(["git", "-C", str(ROOT), *arguments], capture_output=True, text=True, check=True).stdout.strip()
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""

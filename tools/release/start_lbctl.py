@@ -43,7 +43,7 @@ def _build_of(name: str) -> str:
 
 def start() -> int:
     """Run lbctl; return the exit status."""
-    if sys.version_info < (3, 14):  # noqa: UP036 - this file is started by whatever python3 the user has
+    if sys.version_info < (3, 14):
         sys.exit(f"lbctl: needs Python 3.14 or newer, this is {platform.python_version()}")
     archive = Path(__file__).parent
     try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import Concatenate
 
 from config.model import IPAddress, ServiceKey
 from controller.decide.current_ips import (
@@ -22,9 +22,6 @@ from controller.decide.world import (
     Service,
 )
 from controller.decide.writes import Writes
-
-Result = TypeVar("Result")
-Params = ParamSpec("Params")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -58,7 +55,7 @@ class Pass:
     given_up: dict[ServiceKey, tuple[IPAddress, ...]] = field(default_factory=dict)
     """All IPs in a Service's status, if it now requests others. Step 3 remembers them if that request fails."""
 
-    def catching_errors(
+    def catching_errors[**Params, Result](
         self,
         step: Callable[Concatenate[Pass, Service, Params], Result],
         service: Service,

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from lab.bench.support import arguments
 from lab.bench.support.host_load import HostLoad
@@ -38,8 +38,6 @@ from lab.network.topology import FIRST_POOL_OFFSET
 from lab.paths import LabError, Paths
 from lab.waiting import WaitTimeoutError, wait_for
 from speaker.decide.time_limits import PREEMPT_DELAY_S
-
-T = TypeVar("T")
 
 DOWNLOAD: Final = downloads.for_lab
 VICTIM: Final = "n1"
@@ -216,7 +214,7 @@ def table(title: str, products: Sequence[str], columns: Mapping[str, Mapping[str
     return by_column(title, {COMPARED[product]: columns.get(product, {}) for product in products})
 
 
-def _side_by_side(step: Callable[[str], T], products: Iterable[str]) -> dict[str, T]:
+def _side_by_side[T](step: Callable[[str], T], products: Iterable[str]) -> dict[str, T]:
     """Take a step for all products at once; return the results of those for which it has succeeded."""
     with ThreadPoolExecutor(len(COMPARED)) as threads:
         jobs = {product: threads.submit(step, product) for product in products}

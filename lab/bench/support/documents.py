@@ -6,13 +6,13 @@ import json
 import secrets
 from collections.abc import Mapping, Sequence
 from functools import cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import yaml
 
 from lab.paths import REPO_ROOT
 
-Document: TypeAlias = dict[str, Any]
+type Document = dict[str, Any]
 
 MANIFESTS: Final = REPO_ROOT / "manifests"
 SPEAKER_LABELS: Final = {"app": "metallb", "component": "speaker"}

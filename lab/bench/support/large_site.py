@@ -21,7 +21,7 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Interface, IPv4Network
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import yaml
 
@@ -39,8 +39,6 @@ from lab.waiting import until
 from metallb_py.kube.client import PatchKind
 from metallb_py.kube.errors import KubeError
 from metallb_py.kube.transport import JSON, Request
-
-M = TypeVar("M", bound=Machine)
 
 NETWORK: Final = IPv4Network("198.19.0.0/16")
 SYSTEM: Final = "metallb-system"
@@ -70,7 +68,7 @@ class LargeSite:
     """A lab with `nodes` hosts and an API server. Its state is the folder `name` in `kept`, or else a temporary one."""
 
     def __init__(self, kept: Path | None, name: str, nodes: int) -> None:
-        def moved(machine: M) -> M:
+        def moved[M: Machine](machine: M) -> M:
             offset = int(machine.ip) - int(planned.network.network_address)
             return replace(machine, address=IPv4Interface((NETWORK[offset], NETWORK.prefixlen)))
 

@@ -267,6 +267,6 @@ def _holds(requirement: NodeRequirement, labels: Mapping[str, str]) -> bool:
         return matches(Selector((Requirement(requirement.key, operator, frozenset(requirement.values)),)), labels)
     try:
         difference = int(labels[requirement.key]) - int(requirement.values[0])
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return False
     return difference > 0 if operator == "Gt" else difference < 0

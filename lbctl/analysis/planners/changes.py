@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -277,10 +277,7 @@ def _facts(facts: Facts, by_key: Mapping[Key, Mapping[str, Any]]) -> Facts:
     )
 
 
-V = TypeVar("V", bound=objects.View)
-
-
-def _edited(view: V, **metadata: Any) -> V:
+def _edited[V: objects.View](view: V, **metadata: Any) -> V:
     """Return a modified copy without resourceVersion, because stores ignore an update with the same one."""
     new_metadata = msgspec.structs.replace(view.metadata, resource_version="", **metadata)
     return msgspec.structs.replace(view, metadata=new_metadata)

@@ -6,7 +6,7 @@ import re
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -42,7 +42,7 @@ class Client(msgspec.Struct, frozen=True):
     port: int
 
 
-FlowGroup: TypeAlias = tuple[Frontend | Client, IPAddress]
+type FlowGroup = tuple[Frontend | Client, IPAddress]
 """The flows through a frontend, or from a client, that end at an endpoint with this IP."""
 
 

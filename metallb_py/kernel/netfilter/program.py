@@ -8,9 +8,7 @@ import tempfile
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import suppress
 from subprocess import PIPE
-from typing import IO, Final, TypeVar
-
-T = TypeVar("T")
+from typing import IO, Final
 
 ENVIRONMENT: Final = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 TIMEOUT_S: Final = 60.0
@@ -69,6 +67,6 @@ def _memory_file() -> IO[str]:
     return tempfile.TemporaryFile("w+", errors="replace", dir="/dev/shm")
 
 
-async def _in_time(step: Awaitable[T]) -> T:
+async def _in_time[T](step: Awaitable[T]) -> T:
     async with asyncio.timeout(TIMEOUT_S):
         return await step

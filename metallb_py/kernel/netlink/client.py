@@ -12,7 +12,7 @@ import socket
 import struct
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 # linux/netlink.h, linux/rtnetlink.h and linux/if_link.h.
 NLM_F_REQUEST: Final = 0x1
@@ -42,7 +42,7 @@ FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 MESSAGES_PER_TURN: Final = 256
 """How many messages to handle before ARP replies and memberlist get their turn."""
 
-Message: TypeAlias = tuple[int, int, bytes]
+type Message = tuple[int, int, bytes]
 """Type, flags and payload."""
 
 

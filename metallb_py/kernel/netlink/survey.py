@@ -14,14 +14,12 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from ipaddress import ip_address
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from metallb_py.kernel import sysctl
 from metallb_py.kernel.netlink import client
 from metallb_py.kernel.netlink.gateways import NO_ROUTE, RTA_DST, RTA_OIF, RTM_GETROUTE, RTMSG_SIZE, RTN_UNICAST
 from metallb_py.kernel.netlink.model import Survey, SurveyedLink
-
-T = TypeVar("T")
 
 ENTRIES_MAX: Final = 1000
 """With more routes or links nothing is reported, because lbctl may ask every few seconds."""
@@ -83,7 +81,7 @@ async def read() -> Survey | None:
     return Survey(routes=interfaces, links=described)
 
 
-async def _in_turns(entries: Iterable[T]) -> AsyncIterator[T]:
+async def _in_turns[T](entries: Iterable[T]) -> AsyncIterator[T]:
     for count, entry in enumerate(entries, 1):
         yield entry
         if count % ENTRIES_PER_TURN == 0:

@@ -22,7 +22,7 @@ from enum import StrEnum
 from functools import cache
 from itertools import chain
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import InterfaceName
 from metallb_py.kernel.packets import bpf
@@ -81,7 +81,7 @@ def max_instructions() -> int:
     """Return how many instructions a filter may have here. The kernel needs 8 octets for one, and turns some into two."""
     try:
         octets = int(_OPTIONS_MEMORY.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         octets = _OPTIONS_MEMORY_OLD
     return min(MAX_INSTRUCTIONS, octets // 8 * 3 // 4)
 
@@ -183,7 +183,7 @@ class FrameSocket(typing.Protocol):
         """Close the socket."""
 
 
-OpenSocket: TypeAlias = Callable[[InterfaceName, Protocol], FrameSocket]
+type OpenSocket = Callable[[InterfaceName, Protocol], FrameSocket]
 
 
 class PacketSocket:
@@ -254,7 +254,7 @@ class PacketSocket:
             self._groups.close()
 
 
-Key: TypeAlias = tuple[InterfaceName, Protocol]
+type Key = tuple[InterfaceName, Protocol]
 
 
 class Listeners(dict[Key, FrameSocket]):

@@ -12,7 +12,7 @@ import errno
 import socket
 import struct
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,9 +29,9 @@ _IPV6_MINHOPCOUNT: Final = 73
 _TTL_MAX: Final = 255
 _UNREACHABLE_ERRNOS: Final = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN})
 
-Connect: TypeAlias = Callable[[Neighbor, float], Awaitable[ConnectResult]]
+type Connect = Callable[[Neighbor, float], Awaitable[ConnectResult]]
 """Tries a router's BGP port once, with a timeout."""
-SourceTowards: TypeAlias = Callable[[IPAddress, str], IPAddress | None]
+type SourceTowards = Callable[[IPAddress, str], IPAddress | None]
 """Returns the source address that the kernel chooses for a router, through an interface if one is named."""
 
 

@@ -10,7 +10,7 @@ import socket
 import struct
 from collections.abc import Callable, Collection
 from contextlib import ExitStack, suppress
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from config.model import IPAddress
 
@@ -33,7 +33,7 @@ class Pings(Protocol):
         """Stop waiting for replies."""
 
 
-OpenPings: TypeAlias = Callable[[int], Pings]
+type OpenPings = Callable[[int], Pings]
 """Opens the sockets of one host probe.
 
 Takes the identifier of the echo requests. Unless it is 0, other ICMP from the host is ignored.

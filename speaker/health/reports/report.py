@@ -147,7 +147,7 @@ def decode(meta: bytes) -> HealthReport | None:
     """Return the report in a member's metadata; None for MetalLB, other releases, and speakers with health disabled."""
     try:
         return msgspec.msgpack.decode(meta, type=HealthReport) if len(meta) <= SIZE_MAX else None
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return None
 
 

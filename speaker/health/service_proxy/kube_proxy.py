@@ -84,7 +84,7 @@ def parse(status: int, content: bytes) -> Result:
     """Classify an HTTP response. kube-proxy returns 200 before its first sync, and 503 for a Node that is being removed."""
     try:
         body = msgspec.json.decode(content, type=_Body)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return Result.REFUSED  # Some other program has the port.
     if status == 503 and body.node_eligible:
         return Result.STALE

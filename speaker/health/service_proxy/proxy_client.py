@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel import local_http
@@ -20,7 +20,7 @@ METRICS_PORT: Final = 10249
 HEALTHZ_TIMEOUT_S: Final = 2.0
 _METRICS_PATH: Final = "/metrics"
 
-HttpGet: TypeAlias = Callable[[str, int, str], Awaitable[Response | Result]]
+type HttpGet = Callable[[str, int, str], Awaitable[Response | Result]]
 """Requests a path from a host and port on this node."""
 
 

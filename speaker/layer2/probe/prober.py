@@ -133,7 +133,7 @@ class AddressProber:
 def _frame(probe: SendProbe, mac: bytes) -> bytes:
     target = probe.address
     if probe.source is None:
-        return arp.probe(mac, target) if target.version == 4 else ndp.probe(mac, target)
-    if target.version == 4:
+        return arp.probe(mac, target) if isinstance(target, IPv4Address) else ndp.probe(mac, target)
+    if isinstance(target, IPv4Address):
         return arp.request(mac, IPv4Address(probe.source), target)
     return ndp.solicitation(mac, IPv6Address(probe.source), target)

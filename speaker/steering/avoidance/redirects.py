@@ -11,15 +11,13 @@ The other fields adjust the rules, or explain the result in logs, Events and /st
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from config.model import IPAddress, NodeName, ServiceKey
 from metallb_py.kernel.netfilter.flows import Client, FlowGroup, Frontend
 from metallb_py.kube.objects import ObjectReference
 
-Backend: TypeAlias = tuple[IPAddress, int]
+type Backend = tuple[IPAddress, int]
 
 
 class PodRedirects(msgspec.Struct):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from config.model import IPAddress, NodeName
 from metallb_py.kube import node_events
@@ -12,7 +11,7 @@ from metallb_py.kube.events import EventRecorder
 from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
 
-Forwarded: TypeAlias = Mapping[IPAddress, Mapping[NodeName, int | None]]
+type Forwarded = Mapping[IPAddress, Mapping[NodeName, int | None]]
 """For each IP, the open connections on each of its previous owners; None until they are counted."""
 
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping
-from ipaddress import collapse_addresses, ip_network
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import Final
 
 from config.model import IPAddress
@@ -62,8 +62,8 @@ def pod_networks(routes: Collection[Route], names: Mapping[int, str], uplinks: C
     others = [route.network for route in routes if route.link not in pod_links]
     to_pods = [route.network for route in routes if route.link in pod_links]
     networks = [network for network in to_pods if not network.is_link_local and not _is_overridden(network, others)]
-    ipv4 = collapse_addresses(network for network in networks if network.version == 4)
-    ipv6 = collapse_addresses(network for network in networks if network.version == 6)
+    ipv4 = collapse_addresses(network for network in networks if isinstance(network, IPv4Network))
+    ipv6 = collapse_addresses(network for network in networks if isinstance(network, IPv6Network))
     return (*ipv4, *ipv6)
 
 

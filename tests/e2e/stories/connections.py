@@ -83,6 +83,6 @@ class StoryConnections:
                 if ip_address(source_ip) in {node.ip, node.ip6}:
                     pid_file = self._site.hosts[node.name].disk / "pid"
                     pids.append(int(pid_file.read_text()))
-        except (KeyError, FileNotFoundError):
+        except KeyError, FileNotFoundError:
             return []
         return pids

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from memberlist import core
 from memberlist.effects import Left, Suspected
@@ -239,7 +239,7 @@ def _stalls(cell: Cell, seed: int) -> dict[str, Any]:
 
 # What is still to be done.
 
-Lines: TypeAlias = Mapping[Cell, Sequence[Mapping[str, Any]]]
+type Lines = Mapping[Cell, Sequence[Mapping[str, Any]]]
 
 
 def done(lines: Iterable[Mapping[str, Any]], version: str | None) -> Lines:

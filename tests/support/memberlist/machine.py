@@ -62,7 +62,7 @@ class Machine:
         assert not opened.problems
         return effect.to, [wire.decode(data) for data in opened.messages]
 
-    def knows(self, *names: str) -> "Machine":
+    def knows(self, *names: str) -> Machine:
         for number, name in enumerate(names):
             self.packet(Alive(1, name, bytes([192, 0, 2, 7 + number]), 7946, b"", VSN))
         self.drain()

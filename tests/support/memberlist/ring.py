@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import permutations
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from memberlist.config import Config, lan
 from memberlist.core import Core
@@ -60,7 +60,7 @@ from tests.support.memberlist.network import Clock, Link, Network, Power
 PORT: Final = 7946
 SOCKET_BUFFER: Final = 4096  # datagrams that wait for a stopped process
 _NEVER: Final = float("inf")
-AboutMember: TypeAlias = Joined | Updated | Suspected | Refuted | Left | Conflicted
+type AboutMember = Joined | Updated | Suspected | Refuted | Left | Conflicted
 _LOOK_EVERY_S: Final = 0.01
 _FAILURES: Final = {
     "refused": Failure.REFUSED,

@@ -155,7 +155,7 @@ asyncio.run(main())
 def stat(pid: int) -> Sequence[str]:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ()
 
 
@@ -175,7 +175,7 @@ def processes_with(word: bytes) -> list[int]:
         try:
             if word in path.read_bytes().split(b"\0"):
                 found.append(int(path.parent.name))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

@@ -40,7 +40,7 @@ class Table:
         record = self.members.get(name)
         return None if record is None else (record.incarnation, record.state)
 
-    def with_x(self, state: State = State.ALIVE, incarnation: int = 5) -> "Table":
+    def with_x(self, state: State = State.ALIVE, incarnation: int = 5) -> Table:
         """Know the member x in a state."""
         self.hear(alive(incarnation))
         if state is State.SUSPECT:

@@ -122,7 +122,7 @@ def test_urgent_refutations_are_rate_limited(after_s: float, direct: bool) -> No
 @pytest.mark.parametrize(("after_s", "again"), [(GAP_S / 2, False), (GAP_S, True), (1.0, True)])
 @pytest.mark.parametrize("kind", [Suspect, Dead])
 def test_repeated_refutations_are_rate_limited(
-    kind: type[Suspect] | type[Dead],
+    kind: type[Suspect | Dead],
     after_s: float,
     again: bool,  # noqa: FBT001  (a case)
 ) -> None:

@@ -1,4 +1,4 @@
-"""A child's failure surfaces as one LostError on every Python version, and a repeated failure is reported once."""
+"""A child's failure surfaces as one LostError, and a repeated failure is reported once."""
 
 from __future__ import annotations
 

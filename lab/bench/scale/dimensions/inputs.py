@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from config.model import NodeName
 from config.rules import DIFFERENT_PODS, OWN_PREFIX, ROUTE_FAILOVER
 from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.decide.election import elect
 
-Document: TypeAlias = dict[str, Any]
-Burst: TypeAlias = list[Document]
+type Document = dict[str, Any]
+type Burst = list[Document]
 """Objects that arrive before a daemon can react."""
 
 NAMESPACE: Final = "metallb-system"

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
-Meter: TypeAlias = Callable[[], float]
+type Meter = Callable[[], float]
 """Returns how much work the process has done so far, such as time.process_time()."""
 
 TURNS_MAX: Final = 100_000

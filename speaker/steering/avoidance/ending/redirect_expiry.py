@@ -18,7 +18,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import NodeName, ServiceKey
 from metallb_py.kube.objects import EndpointSlice, Service
@@ -29,7 +29,7 @@ BATCH_S: Final = 5.0
 """Expiry times are rounded up to a multiple of this, because each change of the redirects loads all their rules."""
 _NEVER: Final = math.inf
 
-Expired: TypeAlias = AbstractSet[tuple[ServiceKey, NodeName]]
+type Expired = AbstractSet[tuple[ServiceKey, NodeName]]
 """The Services that no longer need to avoid a node, each with that node."""
 
 

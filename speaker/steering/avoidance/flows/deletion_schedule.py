@@ -13,7 +13,7 @@ The flows to a node that is avoided for any other reason stay.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import NodeName
 from metallb_py.kernel.netfilter.flows import FlowGroup
@@ -26,7 +26,7 @@ from speaker.steering.avoidance.redirects import Redirects
 UDP_AFTER_S: Final = {SILENT: KEEP_UDP_FLOWS_S, NOT_FORWARDING: KEEP_UDP_FLOWS_S + 10}
 """How long a node must have failed before its UDP flows are deleted. A failed health check outlasts its cause by seconds."""
 
-_NodeAndProtocol: TypeAlias = tuple[NodeName, str]
+type _NodeAndProtocol = tuple[NodeName, str]
 
 
 class DeletionSchedule:

@@ -13,7 +13,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
-from typing import TypeAlias
 
 import msgspec
 
@@ -33,7 +32,7 @@ from speaker.steering.avoidance.endpoint_slices import (
 from speaker.steering.avoidance.redirects import PodRedirects
 from speaker.steering.rule_loading.pod_networks import NetworkSet
 
-PodFlows: TypeAlias = tuple[Frontend, IPAddress]
+type PodFlows = tuple[Frontend, IPAddress]
 """The flows to a port of a lost Pod that were redirected to the replacement with this IP."""
 
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import IPAddress, ServiceKey
 from metallb_py.kernel.netfilter.flows import Frontend
@@ -30,7 +30,7 @@ from speaker.steering.avoidance.redirects import Redirects
 REMEMBER_S: Final = 120.0
 """How long a former backend is remembered while it seems to serve. By then, a watch that hung has been replaced."""
 
-UdpFlows: TypeAlias = tuple[Frontend, IPAddress]
+type UdpFlows = tuple[Frontend, IPAddress]
 """The flows from a UDP port of a Service's IP to the backend with this IP."""
 
 
@@ -116,7 +116,7 @@ class StaleUdpFlows:
                 continue
             try:
                 yield ip_address(endpoint.addresses[0])
-            except (IndexError, ValueError):  # The API server accepts invalid IPs, such as those with leading zeros.
+            except IndexError, ValueError:  # The API server accepts invalid IPs, such as those with leading zeros.
                 continue
 
     # The two ways out.

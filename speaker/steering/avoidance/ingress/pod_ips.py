@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.failover_scope import Scope
@@ -40,7 +40,7 @@ _WHY_NOT_REPLACEABLE: Final = {
     Nature.ON_HOST_NETWORK: "it uses the host network",
 }
 
-Isolate: TypeAlias = Callable[[str, str], AbstractContextManager[object]]
+type Isolate = Callable[[str, str], AbstractContextManager[object]]
 """A context manager that logs and swallows an exception: Failures.isolate() of metallb_py/kube/error_isolation.py."""
 
 

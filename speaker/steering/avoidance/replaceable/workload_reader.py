@@ -137,5 +137,5 @@ class WorkloadReader:
         try:
             body = await self._client.call(Request("GET", path, [("resourceVersion", "0")]))
             return decode_object(resources.PODS, body)
-        except (NotFound, Invalid, Malformed):  # A hand-written EndpointSlice may have any text as a Pod's name.
+        except NotFound, Invalid, Malformed:  # A hand-written EndpointSlice may have any text as a Pod's name.
             return None

@@ -56,7 +56,7 @@ def _parse(endpoint_slice: EndpointSlice, is_avoided: Callable[[Endpoint], bool]
     for endpoint in endpoint_slice.endpoints or ():
         try:
             address = ip_address(endpoint.addresses[0])
-        except (IndexError, ValueError):  # The API server accepts invalid IPs, such as those with leading zeros.
+        except IndexError, ValueError:  # The API server accepts invalid IPs, such as those with leading zeros.
             continue
         if endpoint.node_name and is_avoided(endpoint):
             parsed.avoided[address] = NodeName(endpoint.node_name)

@@ -15,7 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import Final
 
 from config.model import IPAddress
 from config.networks import Network
@@ -32,8 +32,8 @@ LOOKUPS_AT_ONCE: Final = 500
 LOOKUP_PAUSE_S: Final = 0.02
 """The pause after so many lookups in forget_ended(). It leaves most of the CPU to the seeding for another move."""
 
-BucketsByIp: TypeAlias = Mapping[IPAddress, BucketSet]
-Seeded: TypeAlias = Mapping[str, Sequence[int]]
+type BucketsByIp = Mapping[IPAddress, BucketSet]
+type Seeded = Mapping[str, Sequence[int]]
 """The fingerprints of the TCP connections that were added to each set."""
 _NO_BUCKETS: Final[BucketsByIp] = MappingProxyType({})
 

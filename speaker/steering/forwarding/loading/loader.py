@@ -21,7 +21,7 @@ import re
 from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from ipaddress import ip_network
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -46,7 +46,7 @@ PAUSE_FACTOR: Final = 20
 """Counting reads the whole conntrack table, and is followed by a pause this many times as long."""
 LONGEST_PAUSE_S: Final = 30 * POLL_INTERVAL_S
 
-Watched: TypeAlias = AbstractSet[tuple[Device, IPAddress]]  # The IPs whose packets are counted, each on an interface.
+type Watched = AbstractSet[tuple[Device, IPAddress]]  # The IPs whose packets are counted, each on an interface.
 
 
 class _Content(NamedTuple):

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from typing import TypeAlias
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.direct_return import Shares
@@ -29,10 +28,10 @@ from speaker.steering.forwarding.machine.state import ForwardingState
 from speaker.steering.forwarding.ring_state.frozen_shares import RejoinDelays, frozen_shares_in
 from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
 
-Change: TypeAlias = tuple[ServiceKey, Decision | None, Decision | None]
+type Change = tuple[ServiceKey, Decision | None, Decision | None]
 """A Service with its previous election result and its new one. A result's `announce` is set only if this node announces."""
 
-_NewlyWon: TypeAlias = dict[IPAddress, Decision | None]
+type _NewlyWon = dict[IPAddress, Decision | None]
 """The IPs that this node is about to announce, each with its previous election result."""
 
 

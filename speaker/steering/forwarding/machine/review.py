@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable
 from functools import cache
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL, BucketSet
@@ -30,8 +30,6 @@ from speaker.steering.forwarding.routing.policies import policy_for
 
 IPS_PER_STEP: Final = 250
 """How many IPs one step reviews. Further steps follow at once, and memberlist gets to run between them."""
-
-Value = TypeVar("Value")
 
 
 class Review:
@@ -134,7 +132,7 @@ class Review:
             self._liveness[node] = peers.liveness(node)
 
 
-def _put(table: dict[IPAddress, Value], address: IPAddress, value: Value | None) -> None:
+def _put[Value](table: dict[IPAddress, Value], address: IPAddress, value: Value | None) -> None:
     """Store an IP's value, or remove its entry if the value is None or empty."""
     if value:
         table[address] = value

@@ -16,10 +16,10 @@ def changed_ips(before: Mapping[IPAddress, object], after: Mapping[IPAddress, ob
     """
     if before is after:
         return []
-    has_same_order = all(map(is_, before, after))
+    has_same_order = all(map(is_, before, after, strict=False))
     if not has_same_order:
         return [ip for ip in {**before, **after} if before.get(ip) is not after.get(ip)]
-    replaced = compress(after, map(is_not, before.values(), after.values()))
+    replaced = compress(after, map(is_not, before.values(), after.values(), strict=False))
     added = islice(after, len(before), None)
     removed = islice(before, len(after), None)
     return [*replaced, *added, *removed]

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import msgspec
 
@@ -72,4 +71,4 @@ class ConnectionsCounted(msgspec.Struct, frozen=True):
     began: float
 
 
-LoaderResult: TypeAlias = RulesFound | ConnectionsFound | RulesLoaded | RulesLost | ConnectionsCounted
+type LoaderResult = RulesFound | ConnectionsFound | RulesLoaded | RulesLost | ConnectionsCounted

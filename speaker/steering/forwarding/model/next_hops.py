@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import Final
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -36,7 +36,7 @@ from speaker.layer2.arrival import is_valid_in_nftables
 from speaker.steering.forwarding.model.ring_map import Ring
 from speaker.steering.forwarding.model.tunnel import TunnelEnd
 
-Hop: TypeAlias = bytes
+type Hop = bytes
 """Another node, as the MAC address of its end of the tunnel."""
 
 
@@ -139,7 +139,7 @@ class Device(msgspec.Struct, frozen=True):
     """Where its packets are forwarded, and where those of other nodes come in."""
 
 
-NextHopsByDevice: TypeAlias = tuple[tuple[Device, tuple[NextHops, ...]], ...]
+type NextHopsByDevice = tuple[tuple[Device, tuple[NextHops, ...]], ...]
 
 
 class TieBreak(Enum):
@@ -203,7 +203,7 @@ class Policy(msgspec.Struct, frozen=True, cache_hash=True, dict=True, weakref=Tr
         return BucketSet.union(next_hops.buckets for next_hops in self.all_next_hops if not next_hops.in_ring)
 
 
-Policies: TypeAlias = Mapping[IPAddress, Policy]
+type Policies = Mapping[IPAddress, Policy]
 _IN_USE: Final = WeakValueDictionary[tuple[object, ...], Policy]()
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 from weakref import WeakValueDictionary
 
 from config.model import NodeName
@@ -18,9 +18,9 @@ from speaker.decide.buckets import BucketSet
 RING_MAX: Final = 5
 """The most nodes in a ring. The TTL limits of rules/next_hop_rules.py depend on it."""
 
-Ring: TypeAlias = tuple[NodeName, ...]
+type Ring = tuple[NodeName, ...]
 """The server, which gets the new connections, and then the nodes that drain old ones, the previous server first."""
-RingChange: TypeAlias = Callable[[NodeName, Ring], Ring]
+type RingChange = Callable[[NodeName, Ring], Ring]
 
 
 class RingMap:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL
@@ -21,7 +20,7 @@ from speaker.steering.forwarding.model.draining import DIRECT_RETURN_IDLE_S, IDL
 from speaker.steering.forwarding.model.rings import Rings
 from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
 
-FaultTimes: TypeAlias = Mapping[tuple[NodeName, DrainFault | None], float]
+type FaultTimes = Mapping[tuple[NodeName, DrainFault | None], float]
 """When the grace period begins for each node and fault."""
 
 

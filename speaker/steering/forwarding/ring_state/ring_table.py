@@ -14,14 +14,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from config.model import IPAddress, NodeName
 from speaker.decide.buckets import ALL, Assignment
 from speaker.steering.forwarding.model.rings import Rings
 from speaker.steering.forwarding.ring_state.owners import Owners
 
-Moves: TypeAlias = dict[IPAddress, set[NodeName]]
+type Moves = dict[IPAddress, set[NodeName]]
 """The IPs whose servers have changed. Each has the nodes that this node must query for the rest of its new rings."""
 
 

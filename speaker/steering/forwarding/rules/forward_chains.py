@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import chain
-from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -35,7 +34,7 @@ from speaker.steering.forwarding.rules.families import CLIENT_PORT_BYTE, FAMILIE
 from speaker.steering.forwarding.rules.next_hop_rules import RING_TTL, TO_SERVER_TTL
 from speaker.steering.forwarding.rules.table import TableBuilder, fingerprint_set
 
-IpsByRoutes: TypeAlias = Mapping[tuple[NextHops, ...], list[str]]
+type IpsByRoutes = Mapping[tuple[NextHops, ...], list[str]]
 """IPs as text, grouped by their routes. Each key has all routes of an IP."""
 
 

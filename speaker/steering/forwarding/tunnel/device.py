@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from metallb_py.kernel.netfilter.program import ProgramError
 from metallb_py.kernel.netfilter.ruleset import Ruleset
@@ -41,7 +41,7 @@ class TunnelDevice(Protocol):
         """Stop renewing the lease. Without `remove`, the tunnel works on until the lease expires."""
 
 
-OpenTunnel: TypeAlias = Callable[[Callable[[bytes], None]], TunnelDevice]
+type OpenTunnel = Callable[[Callable[[bytes], None]], TunnelDevice]
 """Opens a TunnelDevice. Its argument is a callback, which gets the MAC address of each peer that answers a test."""
 
 

@@ -1,6 +1,5 @@
 """No input of one namespace slows the daemons down. Work is counted in function calls, so the host's load plays no part."""
 
-import sys
 from contextlib import contextmanager
 from functools import cache
 
@@ -31,22 +30,6 @@ SMALL = {
 }
 """Sizes from which a quadratic cost would show, and at which there is more than one batch."""
 OF_ONE_SERVICE_OR_IP = ["sharers", "sharers with direct server return", "ports", "endpoints", "slices", "annotations"]
-
-
-@pytest.fixture(autouse=True)
-def coverage_is_not_counted(monkeypatch):
-    """On Python 3.11, Slipcover removes its probes now and then, with a million calls of its own."""
-    if "slipcover" not in sys.modules:
-        return
-    remove_probes = getattr(sys.modules["slipcover"].Slipcover, "deinstrument_seen", None)
-
-    def unprofiled(slipcover):
-        profiler = sys.getprofile()
-        sys.setprofile(None)
-        remove_probes(slipcover)
-        sys.setprofile(profiler)
-
-    monkeypatch.setattr("slipcover.Slipcover.deinstrument_seen", unprofiled, raising=False)
 
 
 @cache

@@ -106,7 +106,7 @@ async def responding(answer: Answer, *, port: int = 0, tls: ssl.SSLContext | Non
                 await answer(request, Line(writer))
                 if writer.is_closing():
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         except asyncio.CancelledError:
             pass  # The server is closed while a client still waits.

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import pytest
@@ -37,8 +36,6 @@ from tests.support.api_servers import (
 )
 from tests.support.patience import PATIENCE_S
 
-T = TypeVar("T", bound=View)
-
 CRDS = Path(__file__).parents[3] / "recorded" / "apiserver" / "crds"
 
 
@@ -50,7 +47,7 @@ class Quiet:
 
 
 @asynccontextmanager
-async def mirrored(
+async def mirrored[T: View](
     client: KubeClient,
     resource: Resource[T],
     fingerprint: Callable[[T], object] = full_fingerprint,

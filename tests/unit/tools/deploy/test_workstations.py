@@ -1,11 +1,13 @@
 """`make deploy` with the programs of other distributions, which scripts imitate."""
 
 import subprocess
-import sys
+import sysconfig
 
 import pytest
 
 from tools.deploy import cluster, image, nodes, shell, ssh
+
+OUR_PYTHON = sysconfig.get_python_version()
 
 
 @pytest.fixture
@@ -51,9 +53,12 @@ def test_rke2_has_the_socket_of_k3s():
     assert "rke2/bin/ctr --address /run/k3s/containerd/containerd.sock" in ctr_command("v1.34.3+rke2r1", {})
 
 
-@pytest.mark.parametrize(("minor", "builder"), [(10, "podman"), (sys.version_info.minor, "apt")])
-def test_an_engine_builds_unless_python_is_the_distributions(minor, builder, put):
-    put("apt-get", "")
-    put("apt-cache", f"echo '  Candidate: 3.{minor}.6-1'")
+@pytest.mark.parametrize(
+    ("has_apt", "in_image", "builder"), [(True, OUR_PYTHON, "apt"), (True, "3.0", "podman"), (False, OUR_PYTHON, "podman")]
+)
+def test_an_engine_builds_unless_there_is_apt_and_the_images_python(has_apt, in_image, builder, put, monkeypatch):
+    monkeypatch.setattr("tools.release.contents.PYTHON", in_image)
+    if has_apt:
+        put("apt-get", "")
     put("podman", "")
     assert image.choose_builder("") == builder
