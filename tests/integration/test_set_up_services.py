@@ -52,6 +52,8 @@ HOST = {
     "etc/apt/only-example.list": "deb [trusted=yes] file:/repository ./\n",
     "etc/apt/only-example.conf": 'Dir::Etc { sourcelist "only-example.list"; sourceparts "/dev/null"; parts "/dev/null"; };\n',
     "clone/tools/requirements/debian.txt": "example example a daemon\n",
+    "clone/.python-version": "3.14",
+    "clone/tools/python.sh": (ROOT / "tools/python.sh").read_text(),
     "clone/tools/requirements/pip.txt": "",
     "clone/tools/requirements/lock.txt": "",
     "clone/python": "#!/bin/sh\ncase $* in *venv*) exit 9 ;; esac\n",  # Ends set-up after the packages.

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ TOOLS = (
     "env",
     "rm",
     "mkdir",
+    "mktemp",
     "chmod",
     "setsid",
     "tail",
@@ -36,14 +38,14 @@ TOOLS = (
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
     """The parts of a clone that set-up reads, and a folder `bin` that stands for PATH, with the usual tools."""
-    for name in ("tools", "pyproject.toml"):
+    for name in ("tools", "pyproject.toml", ".python-version"):
         source = ROOT / name
         (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
     bin_dir = tmp_path / "bin"
     bin_dir.mkdir()
     for tool in TOOLS:
         (bin_dir / tool).symlink_to(shutil.which(tool) or "/bin/false")
-    put(bin_dir, "python3", 'case "$1" in -V) echo Python 3.12.3 ;; esac')
+    put(bin_dir, "python3", 'case "$1" in -V) echo Python 3.14.1 ;; esac')
     put(bin_dir, "id", "echo 0")
     put(bin_dir, "unshare", "exit 0")
     return tmp_path
@@ -73,12 +75,14 @@ def refused(clone: Path) -> str:
 
 def test_an_old_python_is_named_with_the_version_needed(clone: Path) -> None:
     put(clone / "bin", "python3", 'case "$1" in -V) echo Python 3.9.2 ;; *) exit 1 ;; esac')
-    assert "Python 3.11 or newer is needed, this is Python 3.9.2" in refused(clone)
+    assert "Python 3.14 or newer is needed, this is Python 3.9.2" in refused(clone)
 
 
 def test_a_missing_python_is_named_with_its_package(clone: Path) -> None:
     (clone / "bin" / "python3").unlink()
-    assert "apt-get install python3" in refused(clone)
+    result = set_up(clone, "demo", PYTHON3="")
+    assert result.returncode == 2
+    assert "apt-get install python3" in result.stderr
 
 
 def test_without_root_the_remedy_is_sudo(clone: Path) -> None:
@@ -186,21 +190,26 @@ def test_macos_can_deploy_but_has_no_lab(clone: Path) -> None:
     assert installed_lists(clone, "deploy") == ["pip", "deploy", "download"]
 
 
-@pytest.mark.parametrize(
-    ("program", "script", "route"),
-    [
-        ("uname", "echo Darwin", "brew"),
-        ("dnf", "", "dnf"),
-        ("apt-cache", "", "python3.11-venv"),
-        ("apt-cache", "exit 1", "uv "),
-    ],
-)
-def test_an_old_python_gets_the_route_of_its_system(clone: Path, program: str, script: str, route: str) -> None:
-    put(clone / "bin", "python3", '[ "$1" = -V ]')
-    put(clone / "bin", program, script)
-    message = set_up(clone, "--list=deploy").stderr
-    assert route in message
-    assert "Docker or Podman" in message
+def chosen_python(clone: Path) -> subprocess.CompletedProcess[str]:
+    command = [clone / "bin/sh", clone / "tools/python.sh"]
+    return subprocess.run(command, env={"PATH": str(clone / "bin")}, capture_output=True, text=True, check=False)
+
+
+def test_an_installed_python_of_the_right_version_is_preferred(clone: Path) -> None:
+    (clone / "bin/python3.14").symlink_to(sys.executable)
+    assert chosen_python(clone).stdout == f"{os.path.realpath(sys.executable)}\n"
+
+
+def test_a_failed_download_of_python_is_repeated_and_a_finished_one_is_not(clone: Path) -> None:
+    put(clone / "bin", "python3", '[ "$2" != venv ] || { mkdir -p "$3"; cp -r bin "$3"; }')
+    put(clone / "bin", "pip", "exit 0")
+    put(clone / "bin", "python", 'mkdir "$3"; exit 1')
+    failed = chosen_python(clone)
+    assert (failed.returncode, failed.stdout) == (2, "")
+    put(clone / "bin", "python", 'mkdir "$3"')
+    assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
+    put(clone / "bin", "python", "exit 1")
+    assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
 
 
 def test_a_dead_apt_source_does_not_stop_the_installation(clone: Path) -> None:

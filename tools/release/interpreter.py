@@ -3,6 +3,8 @@
 Debian and Ubuntu have older versions. The packages find their libraries by relative paths, so they are only unpacked.
 """
 
+from __future__ import annotations
+
 import hashlib
 import io
 import re

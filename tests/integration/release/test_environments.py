@@ -44,7 +44,7 @@ def test_a_list_has_what_its_commands_import(name, modules):
 
 @long
 @pytest.mark.installs
-@pytest.mark.parametrize("python", ["3.11", "3.13"])
+@pytest.mark.parametrize("python", ["3.14", "3.15"])
 @pytest.mark.parametrize(
     ("system", "machine", "lists"),
     [("linux", "aarch64", "lock docs"), ("darwin", "arm64", "deploy download"), ("darwin", "x86_64", "deploy download")],

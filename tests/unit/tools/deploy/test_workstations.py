@@ -56,8 +56,9 @@ def test_rke2_has_the_socket_of_k3s():
 @pytest.mark.parametrize(
     ("has_apt", "in_image", "builder"), [(True, OUR_PYTHON, "apt"), (True, "3.0", "podman"), (False, OUR_PYTHON, "podman")]
 )
-def test_an_engine_builds_unless_there_is_apt_and_the_images_python(has_apt, in_image, builder, put, monkeypatch):
+def test_an_engine_builds_unless_there_is_apt_and_the_images_python(has_apt, in_image, builder, put, tmp_path, monkeypatch):
     monkeypatch.setattr("tools.release.contents.PYTHON", in_image)
+    monkeypatch.setenv("PATH", str(tmp_path))
     if has_apt:
         put("apt-get", "")
     put("podman", "")
