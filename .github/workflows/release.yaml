@@ -12,6 +12,8 @@ jobs:
     steps:
     - uses: actions/checkout@v6
       with: {persist-credentials: false}
+    - uses: actions/setup-python@v6
+      with: {python-version-file: .python-version}
     - name: Compare the tag with the version
       run: |
         version=$(python3 -c 'from tools.release.product import product; print(product().version)')
@@ -37,10 +39,10 @@ jobs:
     - id: image  # Registries reject upper case, which the name of an account may have.
       shell: bash
       run: echo "name=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/metallb-py:$GITHUB_REF_NAME" >> "$GITHUB_OUTPUT"
-    - run: apt-get update && apt-get install --yes git make python3-venv
+    - run: apt-get update && apt-get install --yes ca-certificates git make python3-venv
     - uses: actions/checkout@v6
     - run: git config --global --add safe.directory "$PWD"
-    - run: python3 -m venv .venv && .venv/bin/python -m tools.release all --architecture=amd64 --architecture=arm64 --name="$IMAGE"
+    - run: sh tools/set-up.sh image && build/image-venv/bin/python -m tools.release all --architecture=amd64 --architecture=arm64 --name="$IMAGE"
       env: {IMAGE: "${{ steps.image.outputs.name }}"}
     - uses: actions/upload-artifact@v6
       with: {name: dist, path: dist}
@@ -49,7 +51,7 @@ jobs:
   lbctl:
     needs: build
     strategy:
-      matrix: {os: [macos-15, ubuntu-24.04, ubuntu-24.04-arm], python: ["3.11", "3.14"]}
+      matrix: {os: [macos-15, ubuntu-24.04, ubuntu-24.04-arm], python: ["3.14", "3.15"]}
     runs-on: ${{ matrix.os }}
     steps:
     - uses: actions/checkout@v6
