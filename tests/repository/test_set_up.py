@@ -27,6 +27,7 @@ TOOLS = (
     "cp",
     "env",
     "rm",
+    "ln",
     "mkdir",
     "mktemp",
     "chmod",
@@ -206,7 +207,7 @@ def test_a_failed_download_of_python_is_repeated_and_a_finished_one_is_not(clone
     put(clone / "bin", "python", 'mkdir "$3"; exit 1')
     failed = chosen_python(clone)
     assert (failed.returncode, failed.stdout) == (2, "")
-    put(clone / "bin", "python", 'mkdir "$3"')
+    put(clone / "bin", "python", 'mkdir -p "$3/ssl"')
     assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
     put(clone / "bin", "python", "exit 1")
     assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
