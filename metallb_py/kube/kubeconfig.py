@@ -19,6 +19,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 import yaml
 
+from metallb_py.files import may_exist
 from metallb_py.kube import auth_provider, kubeconfig_file
 from metallb_py.kube.access import NO_OVERRIDES, Access, CredentialsError, Overrides
 from metallb_py.kube.exec_plugin import Credential, Invocation, Plugin, Variable
@@ -122,7 +123,7 @@ def selects_cluster(path: str) -> bool:
     Raises:
         CredentialsError: one of them cannot be read.
     """
-    existing = (file for file in _files(path) if file.exists())
+    existing = (file for file in _files(path) if may_exist(file))
     return any(_document(file).current_context for file in existing)
 
 
@@ -137,7 +138,7 @@ class _Merged:
         self._overrides = overrides
         self.source = f"kubeconfig {path}" if path else "the command line"
         self.files = _files(path)
-        self.documents = {file: _document(file) for file in self.files if file.exists()}
+        self.documents = {file: _document(file) for file in self.files if may_exist(file)}
         if not self.documents and not overrides.cluster.get("server"):
             raise CredentialsError(f"{self.source} does not exist; set KUBECONFIG to an existing file")
         current_contexts = (document.current_context for document in self.documents.values() if document.current_context)

@@ -73,6 +73,14 @@ def test_a_kubeconfig_that_does_not_exist_is_named(tmp_path: Path) -> None:
         read(str(tmp_path / "nowhere"), {})
 
 
+def test_a_kubeconfig_that_cannot_be_reached_is_not_skipped_for_the_next(tmp_path: Path) -> None:
+    loop = tmp_path / "loop"  # Unlike a closed folder, this stops root too.
+    loop.symlink_to(loop)
+    (tmp_path / "other").write_text("current-context: other")
+    with pytest.raises(CredentialsError, match="loop: "):
+        read(f"{loop}:{tmp_path / 'other'}", {})
+
+
 def test_access_repr_hides_secrets(tmp_path: Path) -> None:
     assert "s3cret" not in repr(read(kubeconfig(tmp_path, user="token: s3cret"), {}))
 
