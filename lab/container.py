@@ -30,6 +30,7 @@ from typing import Final, TypedDict
 
 AT_FDCWD: Final = -100
 AT_RECURSIVE: Final = 0x8000
+SYS_PIDFD_OPEN = 434
 SYS_MOUNT_SETATTR: Final = 442
 MOUNT_ATTR_RDONLY: Final = 1
 CLONE_NEWTIME: Final = 0x00000080
@@ -126,6 +127,13 @@ def check(result: int, what: str) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, f"{what}: {os.strerror(number)}")
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor that is readable once the process has exited. conda-forge's Python lacks os.pidfd_open()."""
+    descriptor: int = libc.syscall(SYS_PIDFD_OPEN, pid, 0)
+    check(min(descriptor, 0), f"watch process {pid}")
+    return descriptor
 
 
 def mount(source: Path | str, target: Path | str, kind: str, flags: int) -> None:
