@@ -1,5 +1,5 @@
 # The image as `make image` builds it, for those who have Docker, Podman or buildah: the same files, from the same three sources.
-# BASE is where its Debian packages come from: Debian 12, Ubuntu 22.04 or a later one. Python comes from conda-forge.
+# BASE is where its Debian packages come from: Debian 12, Ubuntu 24.04 or a later one. Python comes from conda-forge.
 ARG BASE=docker.io/library/debian:12-slim
 FROM ${BASE} AS base
 

@@ -12,6 +12,7 @@ import hashlib
 import os
 import platform
 import shutil
+import ssl
 import sys
 import urllib.error
 import urllib.request
@@ -151,9 +152,11 @@ def made_once(folder: Path, fill: Callable[[Path], None]) -> Path:
 
 def _download(url: str, sha256: str, file: Path, what: str) -> None:
     digest = hashlib.sha256()
+    tls = ssl.create_default_context()
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # It rejects the CAs of many proxies, which apt and pip accept.
     request = urllib.request.Request(url, headers={"User-Agent": "metallb-py"})  # noqa: S310 - The URL is the channel's.
     try:
-        with urllib.request.urlopen(request, timeout=STALLED_S) as response, file.open("wb") as output:  # noqa: S310
+        with urllib.request.urlopen(request, timeout=STALLED_S, context=tls) as response, file.open("wb") as output:  # noqa: S310
             total = response.length or 0
             title = f"download: {what}, {total / 1e6:.0f} MB" if total else f"download: {what}"
             say(title, end="" if sys.stderr.isatty() else "\n")

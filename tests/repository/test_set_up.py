@@ -29,7 +29,6 @@ TOOLS = (
     "rm",
     "ln",
     "mkdir",
-    "mktemp",
     "chmod",
     "setsid",
     "tail",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import platform
 import re
 import shutil
 import tarfile
@@ -24,6 +25,7 @@ BUILD_NAME: Final = f"{LOCAL_REPOSITORY}:unnamed-build"
 OWN_BUILDER: Final = "apt"
 """The builder of `make image`. It has caches, and needs no base image or emulation, but it needs Debian or Ubuntu."""
 BUILDERS: Final = (OWN_BUILDER, *engine.ENGINES)
+OLDEST_GLIBC: Final = (2, 36)
 CONTENT_TAG: Final = re.compile(r"v[\w.]+-[0-9a-f]{12}")
 """The form of content_tag(). An image with another tag is the user's own."""
 FILES_WITH_THE_NAME: Final = frozenset({"index.json", "manifest.json"})
@@ -48,10 +50,17 @@ class Image:
 
 def choose_builder(wanted: str) -> str:
     """Return one of BUILDERS."""
-    own_builder_works = shutil.which("apt-get") and contents.can_compile()
-    if wanted == OWN_BUILDER or (not wanted and own_builder_works):
+    if wanted == OWN_BUILDER or (not wanted and _own_builder_suits()):
         return OWN_BUILDER
     return engine.find(wanted, "to build the image")
+
+
+def _own_builder_suits() -> bool:
+    """Return whether this machine has apt, the image's Python, and packages no older than those of Debian 12."""
+    if not shutil.which("apt-get") or not contents.can_compile():
+        return False
+    _, glibc = platform.libc_ver()
+    return tuple(map(int, re.findall(r"\d+", glibc))) >= OLDEST_GLIBC
 
 
 def build(builder: str, architectures: Sequence[str]) -> Image:

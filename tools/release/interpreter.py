@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import io
 import re
+import ssl
 import tarfile
 import urllib.request
 import zipfile
@@ -69,9 +70,11 @@ def packages(architecture: str, folder: Path) -> dict[Package, Tree]:
 
 def fetch(url: str, sha256: str) -> bytes:
     """Return a file that has this checksum; raises like packages()."""
+    tls = ssl.create_default_context()
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # It rejects the CAs of many proxies, which apt and pip accept.
     request = urllib.request.Request(url, headers={"User-Agent": "metallb-py"})  # noqa: S310 - The URL is the channel's.
     try:
-        with urllib.request.urlopen(request, timeout=STALLED_S) as response:  # noqa: S310
+        with urllib.request.urlopen(request, timeout=STALLED_S, context=tls) as response:  # noqa: S310
             content: bytes = response.read()
     except (OSError, HTTPException) as error:
         raise SystemExit(f"cannot download {url}: {error}") from None

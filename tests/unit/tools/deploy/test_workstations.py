@@ -54,9 +54,16 @@ def test_rke2_has_the_socket_of_k3s():
 
 
 @pytest.mark.parametrize(
-    ("has_apt", "in_image", "builder"), [(True, OUR_PYTHON, "apt"), (True, "3.0", "podman"), (False, OUR_PYTHON, "podman")]
+    ("has_apt", "in_image", "glibc", "builder"),
+    [
+        (True, OUR_PYTHON, "2.36", "apt"),
+        (True, OUR_PYTHON, "2.35", "podman"),
+        (True, "3.0", "2.36", "podman"),
+        (False, OUR_PYTHON, "2.36", "podman"),
+    ],
 )
-def test_an_engine_builds_unless_there_is_apt_and_the_images_python(has_apt, in_image, builder, put, tmp_path, monkeypatch):
+def test_an_engine_builds_unless_the_machine_suits_apt(has_apt, in_image, glibc, builder, put, tmp_path, monkeypatch):
+    monkeypatch.setattr("platform.libc_ver", lambda: ("glibc", glibc))
     monkeypatch.setattr("tools.release.contents.PYTHON", in_image)
     monkeypatch.setenv("PATH", str(tmp_path))
     if has_apt:
