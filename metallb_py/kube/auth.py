@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from metallb_py.files import may_exist
 from metallb_py.kube import kubeconfig
 from metallb_py.kube.access import NO_OVERRIDES, Access, CredentialsError, Overrides
 
@@ -77,7 +76,7 @@ class Credentials:
                 has_kubeconfig = kubeconfig.selects_cluster(path or str(default_file))
             if not has_kubeconfig:
                 return cls(lambda: read_service_account(service_account, environment), clock=clock)
-        if not path and may_exist(default_file):
+        if not path and kubeconfig.may_exist(default_file):
             path = str(default_file)
         if path or overrides.cluster.get("server"):
             return cls.from_kubeconfig(path, environment, overrides=overrides, clock=clock)

@@ -19,7 +19,6 @@ from urllib.parse import quote, urlsplit
 import msgspec
 import yaml
 
-from metallb_py.files import may_exist
 from metallb_py.kube import auth_provider, kubeconfig_file
 from metallb_py.kube.access import NO_OVERRIDES, Access, CredentialsError, Overrides
 from metallb_py.kube.exec_plugin import Credential, Invocation, Plugin, Variable
@@ -125,6 +124,15 @@ def selects_cluster(path: str) -> bool:
     """
     existing = (file for file in _files(path) if may_exist(file))
     return any(_document(file).current_context for file in existing)
+
+
+def may_exist(path: Path) -> bool:
+    """Return False only if the file is known to be absent. Path.exists() also says so if its folder is closed to us."""
+    try:
+        path.stat()
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError | NotADirectoryError)
+    return True
 
 
 def _files(path: str) -> tuple[Path, ...]:
