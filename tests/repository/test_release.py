@@ -62,6 +62,11 @@ def test_each_list_is_a_subset_of_the_full_lock(part) -> None:
     assert listed <= lock
 
 
+def test_the_image_has_the_python_that_the_targets_run_on() -> None:
+    pinned = re.findall(r"/python-(3\.\d+)\.", (ROOT / "tools/requirements/python.txt").read_text())
+    assert pinned == [(ROOT / ".python-version").read_text().strip()] * 2
+
+
 def test_every_dependency_has_a_lower_bound() -> None:
     pins = lowest_versions(PROJECT["optional-dependencies"])
     assert [pin for pin in pins if not re.match(r"[\w-]+==\d", pin)] == []

@@ -11,8 +11,6 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 CHART: Final = ROOT / "charts" / "metallb-py"
-PYTHON: Final = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
-"""The version in the image, such as 3.14."""
 
 
 @dataclass(frozen=True, slots=True)

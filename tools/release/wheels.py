@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from tools.release.files import File, Tree, cached_dir
-from tools.release.interpreter import PREFIX
-from tools.release.product import PYTHON, ROOT
+from tools.release.interpreter import PREFIX, PYTHON
+from tools.release.product import ROOT
 
 PACKAGES: Final = f"{PREFIX}/lib/python{PYTHON}/site-packages"
 MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
