@@ -18,15 +18,19 @@ def outage_s(script, **layout):
     return outcome.failures[-1].at - outcome.failures[0].at
 
 
-@pytest.mark.parametrize("recommended", [False, True])
-def test_the_ip_leaves_a_node_that_loses_its_rules(recommended):
-    async def script(stage):
-        await asyncio.sleep(20)
-        stage.cluster.nodes["n1"].kube_proxy.rules = {}
-        stage.world.changed()
-        await asyncio.sleep(20)
+async def lose_rules_for_20_s(stage):
+    await asyncio.sleep(20)
+    stage.cluster.nodes["n1"].kube_proxy.rules = {}
+    stage.world.changed()
+    await asyncio.sleep(20)
 
-    assert outage_s(script, recommended=recommended) <= 11
+
+def test_the_ip_leaves_a_node_that_loses_its_rules():
+    assert outage_s(lose_rules_for_20_s, recommended=True) <= 11
+
+
+def test_the_ip_stays_there_in_the_basic_install_which_has_no_forwarding_checks():
+    assert outage_s(lose_rules_for_20_s, recommended=False) > 19
 
 
 @pytest.mark.parametrize(
