@@ -390,7 +390,7 @@ def test_loss_on_a_steadily_busy_link_is_only_reported():
     async def script(controls, owners):
         n1 = controls.node("n1")
         set_loss(controls, [n1], 0.15)
-        for _ in range(600):
+        for _ in range(1200):  # The report waits for twenty lost pings, which by chance takes from 35 to 70 s.
             n1.received_bytes += 700_000
             await asyncio.sleep(0.1)
         assert "n1" in impaired(controls, "PacketLoss")
