@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import os
 import sys
 from pathlib import Path
 
@@ -35,3 +36,5 @@ async def pin() -> None:
 
 if __name__ == "__main__":
     asyncio.run(pin() if sys.argv[1] == "pin" else install(sys.argv[2]))
+    sys.stdout.flush()
+    os._exit(0)  # The threads of rattler crash the interpreter's orderly shutdown in about one run of seven.

@@ -46,7 +46,7 @@ rm -rf "$downloaded" "$scratch"
     "$downloader" -m venv "$scratch/venv" &&
         "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check --require-hashes --only-binary :all: -r tools/requirements/download.txt &&
         RATTLER_CACHE_DIR=$scratch/cache "$scratch/venv/bin/python" tools/conda_python.py install "$downloaded"
-} >&2 || cannot "the download of Python has failed; it needs python3-venv, PyPI and conda-forge. Or install Python $version yourself"
+} >&2 || cannot "the download of Python has failed; it needs python3-venv, PyPI and conda-forge. Repeat this command, or install Python $version yourself"
 rm -rf "$scratch"
 # The machine's list may have a company's CA, which conda-forge's lacks.
 [ ! -e /etc/ssl/certs/ca-certificates.crt ] || ln -sf /etc/ssl/certs/ca-certificates.crt "$downloaded/ssl/cert.pem"
