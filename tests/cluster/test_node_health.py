@@ -1,5 +1,6 @@
 """Node health, speaker restarts and key rotation, with a real kubelet and kube-proxy."""
 
+import asyncio
 import json
 import re
 import shlex
@@ -23,6 +24,18 @@ ROTATION = (ROOT / "docs/how-to/maintenance.md").read_text(encoding="utf-8").par
 
 def wait_moved(cluster: Cluster, ip: str, owner: str) -> None:
     wait_for(lambda: resolve(cluster, ip) not in {None, owner}, f"{ip} to leave {owner}", retry=CommandError)
+
+
+def all_paths_are_proven(cluster: Cluster) -> bool:
+    """Whether each speaker checks one other node, and has had answers for both pools through it."""
+    pool_networks = ["0.0.0.0/0", "192.168.20.0/24"]
+    checked = set()
+    for status in asyncio.run(cluster.speaker_statuses()).values():
+        paths = [path for path in status["probes"]["paths"] if path["network"] in pool_networks]
+        if sorted(path["network"] for path in paths) != pool_networks or any(path["state"] != "passing" for path in paths):
+            return False
+        checked |= {path["node"] for path in paths}
+    return checked == set(cluster.nodes)
 
 
 @contextmanager
@@ -69,7 +82,7 @@ def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Clu
 
 @recommended
 def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Cluster) -> None:
-    """One test for both, because the rollout takes most of its time, and only new speakers log their first probes."""
+    """One test for both, because the rollout takes most of its time."""
     bird = cluster.start_bird(bfd_ms=1000)
     cluster.kubectl("apply", "-f", "docs/tutorial/bgp.yaml")
     cluster.kubectl("delete", "bgppeer/r2", "-n", SYSTEM)
@@ -82,9 +95,8 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
     assert not re.search("speaker_with_other_key|nobodyAnswered|address_claimed_by", logs(cluster))
     with questions(cluster.topology, "client") as client:
         wait_for(lambda: client.macs_of(IPv4Address(ip)) == {cluster.topology.node(owner).mac}, "one owner")
-    wait_for(
-        lambda: logs(cluster).count("data_path_probes_pass") >= 6, "probes of both pools through every node", retry=CommandError
-    )
+    # A node is blamed for routed IPs only by a speaker that has seen them work through it.
+    wait_for(lambda: all_paths_are_proven(cluster), "probes of both pools through every node")
 
     with events.stop_forwarding(cluster, owner):
         wait_moved(cluster, ip, owner)
