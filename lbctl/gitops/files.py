@@ -33,7 +33,7 @@ def in_repository(file: str, path: str) -> Path | None:
         return None
     for folder in real(file).parents:
         candidate = folder / path.lstrip("/")
-        if os.path.exists(candidate):  # noqa: PTH110 - Path.exists() raises for overlong names.
+        if candidate.exists():
             return real(candidate)
         if (folder / ".git").exists():
             break

@@ -149,7 +149,7 @@ def _folder(parent: File, included: set[Path], visited: set[tuple[Path, str]]) -
     names = [str(entry) for key in RESOURCES for entry in at(kustomization, key, list[Any]())]
     for name in names:
         resource = replace(file, path=folder / name)
-        if not os.path.exists(resource.path):  # noqa: PTH110 - Path.exists() raises for overlong names.
+        if not resource.path.exists():
             yield replace(file, left_out=f"{name} is remote or missing, and was not checked", missing=name)
         elif resource.path.is_dir():
             if real(resource.path) != real(folder):
