@@ -64,8 +64,8 @@ def set_up(clone: Path, *groups: str, **variables: str) -> subprocess.CompletedP
     return subprocess.run(command, env=environment | variables, capture_output=True, text=True, check=False)
 
 
-def refused(clone: Path) -> str:
-    result = set_up(clone, "demo", "tests", "system", METALLB_REQUIRE_CLUSTER="1")
+def refused(clone: Path, **variables: str) -> str:
+    result = set_up(clone, "demo", "tests", "system", METALLB_REQUIRE_CLUSTER="1", **variables)
     assert result.returncode == 2, result
     lines = result.stderr.splitlines()
     assert len(lines) == 1, lines
@@ -80,9 +80,7 @@ def test_an_old_python_is_named_with_the_version_needed(clone: Path) -> None:
 
 def test_a_missing_python_is_named_with_its_package(clone: Path) -> None:
     (clone / "bin" / "python3").unlink()
-    result = set_up(clone, "demo", PYTHON3="")
-    assert result.returncode == 2
-    assert "apt-get install python3" in result.stderr
+    assert "apt-get install python3" in refused(clone, PYTHON3="")
 
 
 def test_without_root_the_remedy_is_sudo(clone: Path) -> None:
