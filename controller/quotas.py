@@ -8,7 +8,7 @@ from config import known_annotations
 from config.model import ObjectRef
 from config.problem import Problem
 from config.text import TextError
-from controller.observe import MAX_ADDRESSES, quota
+from controller.observe import MAX_ADDRESSES, our_annotations, quota
 from metallb_py.kube.objects import Namespace
 
 
@@ -20,9 +20,9 @@ def in_effect(namespace: Namespace, last_valid: int | None = None) -> int | None
         return last_valid or 0
     if limit is not None:
         return limit
-    # The remedy of a misspelled annotation suggests the right name.
-    misspelled = any(MAX_ADDRESSES in problem.remedy for problem in problems(namespace))
-    return last_valid if misspelled else None
+    misspellings = known_annotations.misspelled("Namespace", our_annotations(namespace))
+    is_misspelled = any(meant == MAX_ADDRESSES for _, meant in misspellings)
+    return last_valid if is_misspelled else None
 
 
 def problems(namespace: Namespace) -> Iterator[Problem]:
