@@ -138,7 +138,8 @@ class _Transfer:
         target = observe.service(new)
         self.ips = ips_of(old)
         target_asks = target.transfer_request.source == self.old
-        if took_over(target, self.old) and (target_asks or in_progress(target)):
+        has_taken_ips = took_over(target, self.old) and bool(ips_of(new))
+        if has_taken_ips and (target_asks or in_progress(target)):
             self.ips = ips_of(new)  # An earlier run has moved them already.
             return ""
         claims_to_have_taken = target.recorded.transfer_state == TransferState(TransferRole.TOOK, self.old)
@@ -149,7 +150,7 @@ class _Transfer:
                 f"To start a new one, first run: {remove}"
             )
         gives_to_target = source.recorded.transfer_state == TransferState(TransferRole.GIVES, self.new)
-        if gives_to_target and in_progress(source):
+        if gives_to_target and in_progress(source) and self.ips:
             return ""  # An earlier run has started this very handover.
         if in_progress(source) or in_progress(target):
             busy = self.old if in_progress(source) else self.new

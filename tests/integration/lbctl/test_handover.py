@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from config.transfer import HAND_OVER_TO, HANDOVER, TAKE_OVER_FROM
+from controller.observe import ADDRESS_ASSIGNED
 from lab.waiting import until
 from lbctl.__main__ import main
+from metallb_py.kube.client import PatchKind
 from metallb_py.kube.resources import NAMESPACES, SERVICES
 from tests.integration.permissions import allow
 from tests.support.controller.cluster import Cluster, a_cluster, ips
@@ -128,6 +130,30 @@ async def test_a_second_run_completes_an_abandoned_handover_and_moves_no_other_i
     await cluster.address("old")
     assert await lbctl("old", "new") == 0
     assert (ips(await cluster.get("new")), await requests(cluster, "old", "new")) == ("192.168.20.20", set())
+
+
+@pytest.mark.parametrize(
+    ("name", "state", "reason"),
+    [("old", "gives default/new", "HandsOver"), ("new", "took default/old", "TakesOver")],
+)
+async def test_a_handover_in_which_neither_service_has_an_ip_is_not_resumed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str, state: str, reason: str
+) -> None:
+    async with a_cluster(tmp_path) as cluster:  # Without a controller, the state stays.
+        await cluster.service("old")
+        await cluster.service("new")
+        condition = {
+            "type": ADDRESS_ASSIGNED,
+            "status": "False",
+            "reason": reason,
+            "message": "",
+            "lastTransitionTime": "2027-01-01T00:00:00Z",
+        }
+        patch = {"metadata": {"annotations": {HANDOVER: state}}, "status": {"conditions": [condition]}}
+        await cluster.client.patch(SERVICES, name, patch, namespace="default", subresource="status", kind=PatchKind.MERGE)
+        assert await lbctl("old", "new", "--timeout=0", f"--kubeconfig={cluster.server.kubeconfig}") == 1
+        assert f"default/{name} has another transfer in progress" in said(capsys)
+        assert await requests(cluster, "old", "new") == set()
 
 
 @pytest.mark.parametrize(("what", "status"), [("Ctrl-C", 130), ("deleted", 1)])
