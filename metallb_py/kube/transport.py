@@ -32,7 +32,7 @@ from yarl import URL
 
 from metallb_py.kube.auth import Access, Credentials, CredentialsError, load_client_certificate
 from metallb_py.kube.batching import ChunkRate, wait_for_batch
-from metallb_py.kube.errors import Abandoned, Unreachable, error_from_response
+from metallb_py.kube.errors import Abandoned, Unauthorized, Unreachable, error_from_response
 from metallb_py.kube.racing import Racer
 from metallb_py.kube.retry import repeat_after_s
 
@@ -261,7 +261,10 @@ class Transport:
         if reply.response.status >= 300:
             retry_after = reply.response.headers.get("Retry-After", "")
             body = await self._body(reply)
-            raise error_from_response(reply.response.status, body, retry_after=retry_after)
+            error = error_from_response(reply.response.status, body, retry_after=retry_after)
+            if isinstance(error, Unauthorized):
+                raise Unauthorized(self._with_reload_problem(error.message), status=error.status, reason=error.reason)
+            raise error
         return reply
 
     async def _attempt(self, request: Request, limit_s: float, head_limit_s: float | None) -> _Reply:
@@ -290,7 +293,8 @@ class Transport:
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             self._reachable.clear()
-            raise Unreachable(f"cannot connect to {self.server}: {_describe(error)}", phase="connect") from error
+            message = self._with_reload_problem(f"cannot connect to {self.server}: {_describe(error)}")
+            raise Unreachable(message, phase="connect") from error
         except asyncio.CancelledError:
             self._needs_new_connections = True  # The caller's own timeout has expired.
             raise
@@ -301,6 +305,11 @@ class Transport:
         self._reachable.set()
         _fail_reader_on_close(response)
         return _Reply(response, access, begun + limit_s)
+
+    def _with_reload_problem(self, message: str) -> str:
+        """Add why the credentials in use may be outdated, which can be the cause of a 401 or of a failed TLS handshake."""
+        problem = self._credentials.problem
+        return f"{message}; the credentials could not be renewed: {problem}" if problem else message
 
     async def _body(self, reply: _Reply) -> bytes:
         try:

@@ -72,6 +72,27 @@ async def test_a_token_that_was_rotated_is_found_when_the_old_one_is_refused() -
             await client.close()
 
 
+async def test_a_refusal_says_why_the_token_could_not_be_renewed() -> None:
+    async def refuse(request: Request, line: Line) -> None:
+        await line.answer(401, {"kind": "Status", "code": 401, "reason": "Unauthorized", "message": "Unauthorized"})
+
+    async with responding(refuse) as server:
+        unread = [Access(server.url, "Bearer old")]
+
+        def read() -> Access:
+            if not unread:
+                raise CredentialsError("the token file is missing")
+            return unread.pop()
+
+        client = await KubeClient.connect(Credentials(read))
+        try:
+            with pytest.raises(Unauthorized, match="could not be renewed: the token file is missing") as refusal:
+                await client.get(SERVICES, "a", "default")
+            assert refusal.value.status == 401
+        finally:
+            await client.close()
+
+
 async def test_a_token_that_is_due_is_used_without_waiting_for_a_refusal(tmp_path: Path) -> None:
     now = 0.0
     (tmp_path / "token").write_text("first\n")
