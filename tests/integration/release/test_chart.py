@@ -268,6 +268,7 @@ def test_null_removes_the_controllers_fixed_user() -> None:
     [
         ("auto", "{repository: quay.io/metallb/speaker, tag: main}", ""),
         ("auto", "{repository: mirror.example.org/metallb-speaker}", ""),
+        ("auto", "{repository: mirror.example.org/metallb/speaker, tag: v0.15.0}", ""),
         ("auto", "{repository: mirror.example.org/lb, tag: v0.15.2}", ""),
         ("auto", "{tag: 'v0.15.2@sha256:00'}", ""),
         ("metallb", "{repository: mirror.example.org/lb, tag: stable}", ""),
