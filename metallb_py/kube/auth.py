@@ -109,14 +109,14 @@ class Credentials:
         return self.access.namespace
 
     async def reload_if_changed(self) -> bool:
-        """Reload if a check is due and a file changed or the token is expiring; return whether the access changed."""
+        """When a check is due, reload after a changed file, a failed reload or an expiry; return whether the access changed."""
         now = self._clock()
         if now < self._check_at:
             return False
         self._check_at = now + CHECK_INTERVAL_S
         expires_at = self.access.expires_at
         expiring = expires_at is not None and expires_at - EXPIRY_MARGIN_S <= time.time()
-        if expiring or _stamps(self.access.files) != self._stamps:
+        if expiring or self.problem or _stamps(self.access.files) != self._stamps:
             return await self.reload(self.access)
         return False
 

@@ -111,6 +111,8 @@ class Transport:
         """The session makes its connections through this."""
         self._session = session
         self._context = context
+        self._tls_problem = ""
+        """Why the context lacks the newest certificates; empty if it has them."""
         self._credentials = credentials
         self._access = credentials.access
         self._retry_for_s = retry_for_s
@@ -308,7 +310,7 @@ class Transport:
 
     def _with_reload_problem(self, message: str) -> str:
         """Add why the credentials in use may be outdated, which can be the cause of a 401 or of a failed TLS handshake."""
-        problem = self._credentials.problem
+        problem = self._credentials.problem or self._tls_problem
         return f"{message}; the credentials could not be renewed: {problem}" if problem else message
 
     async def _body(self, reply: _Reply) -> bytes:
@@ -371,8 +373,9 @@ class Transport:
             self._needs_new_connections = False
             try:
                 self._context = _tls(self._access)
+                self._tls_problem = ""
             except CredentialsError as error:
-                self._credentials.problem = f"rotated certificates cannot be used: {error}"
+                self._tls_problem = str(error)
         return self._access
 
 

@@ -96,6 +96,18 @@ async def test_rejected_token_is_reloaded_immediately(account: Path) -> None:
     assert credentials.access.authorization == "Bearer second"
 
 
+async def test_a_failed_reload_is_repeated_although_no_file_has_changed(account: Path) -> None:
+    clock = Clock()
+    credentials = Credentials.from_environment(environment=POD, service_account=account, clock=clock)
+    (account / "token").rename(account / "away")
+    assert not await credentials.reload(credentials.access)
+    assert "token" in credentials.problem
+    (account / "away").rename(account / "token")
+    clock.now = CHECK_INTERVAL_S
+    assert not await credentials.reload_if_changed()
+    assert credentials.problem == ""
+
+
 async def test_a_token_that_cannot_be_read_for_a_moment_leaves_the_old_one(account: Path) -> None:
     clock = Clock()
     credentials = Credentials.from_environment(environment=POD, service_account=account, clock=clock)

@@ -73,7 +73,7 @@ async def test_a_token_that_was_rotated_is_found_when_the_old_one_is_refused() -
 
 
 async def test_a_refusal_says_why_the_token_could_not_be_renewed() -> None:
-    async def refuse(request: Request, line: Line) -> None:
+    async def refuse(_: Request, line: Line) -> None:
         await line.answer(401, {"kind": "Status", "code": 401, "reason": "Unauthorized", "message": "Unauthorized"})
 
     async with responding(refuse) as server:
@@ -332,15 +332,19 @@ async def test_invalid_ca_is_rejected_at_startup() -> None:
             await KubeClient.connect(Credentials(lambda content=rubbish: Access("https://a:1", ca=content)))  # type: ignore[misc]
 
 
-async def test_rotated_certificates_that_cannot_be_used_are_remembered_as_a_problem() -> None:
+async def test_rotated_certificates_that_cannot_be_used_are_named_when_a_connection_fails() -> None:
     ca: bytes | None = None
     async with responding(echo) as server:
-        credentials = Credentials(lambda: Access(server.url, ca=ca))
+        url = server.url
+        credentials = Credentials(lambda: Access(url, ca=ca))
         client = await KubeClient.connect(credentials)
         try:
             ca = base64.b64encode(b"no certificate")
             assert await credentials.reload(credentials.access)
             await client.get(SERVICES, "a", "default")
-            assert "rotated certificates" in credentials.problem
+            url = "http://127.0.0.1:1"
+            assert await credentials.reload(credentials.access)
+            with pytest.raises(Unreachable, match=r"could not be renewed: .*CA certificate"):
+                await client.get(SERVICES, "a", "default")
         finally:
             await client.close()
