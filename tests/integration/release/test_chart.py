@@ -274,6 +274,7 @@ def test_null_removes_the_controllers_fixed_user() -> None:
         ("metallb", "{repository: mirror.example.org/lb, tag: stable}", ""),
         ("auto", "{repository: example.org/lb, tag: stable}", "example.org/lb:stable"),
         ("auto", "{repository: example.org/speaker, tag: v0.14.0}", "example.org/speaker:v0.14.0"),
+        ("auto", "{repository: example.org/metallb/speaker, tag: v0.14.0}", "example.org/metallb/speaker:v0.14.0"),
         ("metallb", "{repository: example.org/metallb-py, tag: v0.15.2}", f"example.org/metallb-py:v{product().version}"),
     ],
 )
