@@ -33,6 +33,7 @@ PROXY_MODE: Final = "iptables"
 CNI: Final = Cni.FLANNEL
 IDLE_PERCENT: Final = 15
 IDLE_WAIT_S: Final = 120
+BEHIND_TRAEFIK: Final = ("ingress", TWO_TIERS)
 
 
 class Row(NamedTuple):
@@ -89,8 +90,16 @@ FAILOVER: Final = Section(
         Row("it loses power, DNS requests with `Local`", "power", DNS),
         Row("it is silent for 1.5 s", "silence-1.5", "l2-cluster"),
         Row("a planned move and its return", "maintenance", "l2-cluster"),
-        Row("it reboots and returns, `Cluster`", "node-reboot", "l2-cluster"),
-        Row("it reboots and returns, Traefik with `Local`", "node-reboot", "ingress"),
+    ),
+)
+REBOOTS: Final = Section(
+    introduction="## Reboots\n\nThe announcing node reboots and returns. The only server runs the control plane, as in stock k3s.",
+    subject="the node",
+    rows=(
+        Row("is a worker; the Service has `Cluster`", "node-reboot", "l2-cluster"),
+        Row("is a worker; behind Traefik", "node-reboot", "ingress"),
+        Row("is the only server; behind Traefik", "server-reboot", "ingress"),
+        Row("is the only server; behind Traefik, with DNS and two tiers", "server-reboot", TWO_TIERS),
     ),
 )
 INGRESS: Final = Section(
@@ -103,17 +112,6 @@ INGRESS: Final = Section(
         Row("leads kube-controller-manager, and announces the IP", "ingress-leader", TWO_TIERS),
         Row("runs the API server that Traefik watches", "ingress-watched", TWO_TIERS),
         Row("does neither", "ingress-neither", TWO_TIERS),
-    ),
-)
-ONE_SERVER: Final = Section(
-    introduction=(
-        "## With one server\n\n"
-        "One of three nodes also runs the only control plane, as in stock k3s. Each runs Traefik, DNS and two tiers of Pods."
-    ),
-    subject="event",
-    rows=(
-        Row("the only server reboots, behind Traefik", "server-reboot", "ingress"),
-        Row("the only server reboots, with two tiers and DNS", "server-reboot", TWO_TIERS),
     ),
 )
 ROUTED: Final = Section(
@@ -137,7 +135,7 @@ ROUTED: Final = Section(
 )
 LAYER2: Final = Mode(
     columns={product: PRODUCTS[product] for product in ("default", "metallb")},
-    sections=(FAILOVER, INGRESS, ONE_SERVER),
+    sections=(FAILOVER, REBOOTS, INGRESS),
     scenarios=("maintenance", "silence-1.5", "power", "node-reboot", *INGRESS_VICTIMS, "server-reboot"),
     default_runs=3,
     results_file="results.jsonl",
@@ -263,6 +261,8 @@ def _figures(row: Row, cell: Sequence[Result]) -> dict[str, str]:
     if row.target != DNS:
         figures["connections broken"] = spread(run.broken for run in cell)
         figures["longest wait (s)"] = spread(map(_longest_wait_s, cell))
+    if row.target in BEHIND_TRAEFIK:
+        figures["error pages"] = spread(run.errors for run in cell)
     return figures
 
 

@@ -57,18 +57,16 @@ def test_every_row_is_measured():
 
 
 def test_each_victim_behind_an_ingress_controller_has_its_own_row():
-    def victim(name, failures, broken, wait_s):
-        return Result(
-            "default", f"ingress-{name}", "two-tiers", 1.5, True, None, broken, [0.0] * failures, longest_wait_s=wait_s
-        )
+    def victim(name, failures, broken, **measures):
+        return Result("default", f"ingress-{name}", "two-tiers", 1.5, True, None, broken, [0.0] * failures, **measures)
 
-    results = [victim("leader", 10, 10, 3.4), victim("watched", 20, 0, 6.0)]
+    results = [victim("leader", 10, 10, longest_wait_s=3.4), victim("watched", 20, 0, longest_wait_s=6.0, errors=2)]
     tables = comparison.tables(comparison.LAYER2, results).split("\n\n")
     (ingress,) = [table for table in tables if table.startswith("| the dead node |")]
     assert ingress.splitlines()[2::2] == [
-        "| leads kube-controller-manager, and announces the IP | metallb-py | 0.5 | 10 | 3.4 |",
-        "| runs the API server that Traefik watches | metallb-py | 1 | 0 | 6 |",
-        "| does neither | metallb-py | not run | not run | not run |",
+        "| leads kube-controller-manager, and announces the IP | metallb-py | 0.5 | 10 | 3.4 | 0 |",
+        "| runs the API server that Traefik watches | metallb-py | 1 | 0 | 6 | 2 |",
+        "| does neither | metallb-py | not run | not run | not run | not run |",
     ]
 
 
