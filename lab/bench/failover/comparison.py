@@ -93,7 +93,7 @@ FAILOVER: Final = Section(
     ),
 )
 REBOOTS: Final = Section(
-    introduction="## Reboots\n\nThe announcing node reboots and returns. The only server runs the control plane, as in stock k3s.",
+    introduction="## Reboots\n\nThe announcing node reboots and returns. The only server is like that of stock k3s.",
     subject="the node",
     rows=(
         Row("is a worker; the Service has `Cluster`", "node-reboot", "l2-cluster"),
