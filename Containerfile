@@ -7,12 +7,11 @@ FROM ${BASE} AS base
 FROM base AS build
 RUN apt-get update -q && apt-get install -q -y --no-install-recommends ca-certificates python3-venv
 WORKDIR /checkout
-COPY .python-version .
 COPY tools tools
-RUN sh tools/set-up.sh image
+RUN sh tools/set-up.sh --for=image image
 COPY . .
 ARG TARGETARCH
-RUN build/image-venv/bin/python -m tools.release root --architecture "${TARGETARCH:-$(dpkg --print-architecture)}" --to /image
+RUN .venv/bin/python -m tools.release root --architecture "${TARGETARCH:-$(dpkg --print-architecture)}" --to /image
 
 FROM scratch
 COPY --from=build /image/system /

@@ -23,13 +23,21 @@ class Symptom(Flag):
     """A host other than the announcing node answers ARP or NDP."""
     NO_ROUTE = auto()
     """A router reports the IP as unreachable."""
+    UNDELIVERED = auto()
+    """Connections time out, because they reach no node."""
     REFUSED = auto()
     TIMEOUT = auto()
+    """Connections time out, although they may reach a node."""
+    OFF_SUBNET_TIMEOUT = auto()
+    """The connections of a client that shares no subnet with the node's interface time out."""
     ROUTED_TIMEOUT = auto()
     """The connections of a client behind a router time out."""
     SPEAKER_MISSING = auto()
     """A speaker takes no part in the others' elections."""
-    UNANNOUNCED = UNRESOLVED | NO_ROUTE | TIMEOUT
+    UNANNOUNCED = UNRESOLVED | NO_ROUTE | UNDELIVERED
+    """The symptoms that a reply of the announcing node to ARP or NDP rules out."""
+    NO_CONNECTION = UNANNOUNCED | TIMEOUT
+    """The symptoms that accepted connections rule out for every client."""
 
 
 class Code(msgspec.Struct, frozen=True):
@@ -115,8 +123,10 @@ _ALL: Final = (
     Code(
         "LB009",
         "IP unreachable over layer 2",
-        "It is a network or broadcast address, or outside all node subnets.",
-        "Request another IP, route this one to the nodes' link, or advertise the pool only over BGP.",
+        "It is a network or broadcast address. "
+        "Or it is outside all node subnets, and no host has asked the announcing node for it by ARP or NDP yet.",
+        "Request another IP, or advertise the pool only over BGP. If it is outside the nodes' subnets on purpose, "
+        "route it to their link and connect from a client: the warning ends when the router asks for it.",
         Symptom.UNANNOUNCED,
         ("NETWORK_ADDRESS", "BROADCAST_ADDRESS", "OUTSIDE_NETWORKS"),
     ),
@@ -131,7 +141,7 @@ _ALL: Final = (
     Code(
         "LB011",
         "Invalid pool",
-        "Services keep their IPs from this IPAddressPool, but no new ones are allocated.",
+        "Services keep their IPs from this IPAddressPool, but those that need one from it wait.",
         "Correct the errors shown by `kubectl describe ipaddresspool.metallb.io` or `lbctl status`.",
         Symptom.UNANNOUNCED,
         ("POOL_BROKEN", "HOLDS_FROM_BROKEN_POOL"),
@@ -141,7 +151,7 @@ _ALL: Final = (
         "No ready endpoints",
         "No Pod behind the Service is ready, so its IP is not announced.",
         "Check that the Service's selector matches Pods, and why they are not ready.",
-        Symptom.UNANNOUNCED | Symptom.REFUSED,
+        Symptom.NO_CONNECTION | Symptom.REFUSED,
         ("NO_READY_ENDPOINT",),
     ),
     Code(
@@ -157,7 +167,7 @@ _ALL: Final = (
         "No pool for automatic assignment",
         "Every pool has autoAssign: false, is for other Services, or lacks an IP family. "
         "RequireDualStack needs both families in one pool. "
-        "A Service from a pool with serviceAllocation does not move to a pool without it.",
+        "A Service from a restricted pool does not move to an open one.",
         "Set metallb.io/address-pool, change a pool's autoAssign or serviceAllocation, add the missing family, "
         "or use PreferDualStack.",
         Symptom.NONE,
@@ -232,11 +242,11 @@ _ALL: Final = (
         "LB023",
         "Waiting for the Service's pool",
         "The pool that the IP came from is missing, and pools are still being created, as in a restore. "
-        "The IP is kept but not announced.",
+        "The IP is kept but not announced. A Service without an IP also waits for 5 s after some edits, in case more follow.",
         "Create the pool, or request another one with metallb.io/address-pool. "
         "Otherwise the Service gets a new IP 10 minutes after the last pool was created.",
         Symptom.UNANNOUNCED,
-        ("AWAITS_POOL",),
+        ("AWAITS_POOL", "AWAITS_EDITS"),
     ),
     Code(
         "LB024",
@@ -246,6 +256,14 @@ _ALL: Final = (
         "If it names an admission webhook or policy, let that admit the write.",
         Symptom.NONE,
         ("WRITE_FAILED",),
+    ),
+    Code(
+        "LB025",
+        "Deleted Service waits for a finalizer",
+        "A deleted Service loses its IPs at once. Its object stays, and blocks its name, until every finalizer is removed.",
+        "If the program that added a finalizer no longer runs, remove that from the Service's metadata.finalizers.",
+        Symptom.UNANNOUNCED,
+        ("DELETED",),
     ),
     Code(
         "LB030",
@@ -262,7 +280,7 @@ _ALL: Final = (
         "externalTrafficPolicy is Local, and no eligible node has a ready endpoint.",
         "Run Pods on nodes that have a speaker, are not excluded and match the nodeSelectors, "
         "or set externalTrafficPolicy: Cluster.",
-        Symptom.UNANNOUNCED,
+        Symptom.NO_CONNECTION,
         ("NO_LOCAL_ENDPOINT",),
     ),
     Code(
@@ -438,7 +456,8 @@ _ALL: Final = (
     Code(
         "LB054",
         "Speaker not ready",
-        "Its node announces nothing, and other nodes take over its IPs; or it only lacks a BGP session. A rollout stops at it.",
+        "Its node announces nothing, and other nodes take over its IPs; or it only lacks a BGP session or an advertisement. "
+        "A rollout stops at it.",
         "Check `kubectl get pods -n metallb-system -o wide` and the Pod's log. If a node has no Pod, check the DaemonSet's "
         "tolerations and nodeSelector.",
         Symptom.UNANNOUNCED | Symptom.SPEAKER_MISSING,
@@ -525,9 +544,10 @@ _ALL: Final = (
         "All nodes excluded from load balancing",
         "Installers may set the exclusion label on every node of a small cluster.",
         "Run `kubectl label nodes --all node.kubernetes.io/exclude-from-external-load-balancers-`. Talos restores the label, "
-        "so there remove it from the machine configuration, or set the Helm value speaker.ignoreExcludeLB to true.",
+        "so there remove it from the machine configuration, or set the Helm value speaker.ignoreExcludeLB to true "
+        "(--ignore-exclude-lb). For a node in maintenance, run `lbctl maintenance stop NODE`.",
         Symptom.UNANNOUNCED,
-        leads_to=("LB032", "LB034"),
+        leads_to=("LB032",),
     ),
     Code(
         "LB066",
@@ -597,14 +617,14 @@ _ALL: Final = (
         "rp_filter drops client packets on the announcing interface because the return route uses another.",
         "Give the interface an IPv4 address in the pool's subnet and set rp_filter=2, or list the right interface in the "
         "L2Advertisement.",
-        Symptom.TIMEOUT,
+        Symptom.TIMEOUT | Symptom.OFF_SUBNET_TIMEOUT,
     ),
     Code(
         "LB075",
         "Node unhealthy",
         "A health check fails, so the node's IPs and routes move to healthier nodes.",
         "Repair what the reason names: link, switch port, kube-proxy or IP forwarding. Until then, drain the node.",
-        Symptom.UNANNOUNCED,
+        Symptom.NO_CONNECTION,
         ("NODE_UNHEALTHY",),
     ),
     Code(
@@ -621,7 +641,7 @@ _ALL: Final = (
         "Waiting for kube-proxy or traffic steering",
         "The next node does not serve the Service yet, so another node keeps the IP.",
         "If this lasts, check that node's kube-proxy and its speaker's log.",
-        Symptom.UNANNOUNCED,
+        Symptom.NO_CONNECTION,
         ("WAITING_FOR_KUBE_PROXY", "WAITING_FOR_STEERING", "WAITING_FOR_SUCCESSOR"),
     ),
     Code(
@@ -773,17 +793,17 @@ _ALL: Final = (
     Code(
         "LB130",
         "Asymmetric routing",
-        "Replies to clients behind a router follow the node's default route, which uses another interface. "
+        "Replies to clients outside the node's subnets follow the node's default route, which uses another interface. "
         "A stateful firewall may drop them.",
         "Set the annotation lb.metallb-py.io/gateway of the L2Advertisement to the router in the pool's VLAN.",
-        Symptom.ROUTED_TIMEOUT,
+        Symptom.OFF_SUBNET_TIMEOUT,
     ),
     Code(
         "LB131",
         "Replies do not use the gateway",
         "The L2Advertisement names a gateway, but a node cannot use it, and routes its replies as without one.",
         "Check the gateway's address and the node's VLAN interface. The speakers need NET_ADMIN: turn on traffic steering.",
-        Symptom.ROUTED_TIMEOUT,
+        Symptom.OFF_SUBNET_TIMEOUT,
     ),
     Code(
         "LB132",
@@ -1042,10 +1062,8 @@ _ALL: Final = (
     Code(
         "LB240",
         "The platform rules fast failover out",
-        "Fast failover needs Kubernetes 1.30. Where Cilium 1.18 or older replaces kube-proxy, it can end all connections of a "
-        "Pod. OpenShift gets only the basic install.",
-        "With Cilium, set the Helm value recommended.enabled to false. In the other cases, the chart leaves out what cannot "
-        "work. Without Helm, apply manifests/overlays/basic.",
+        "Fast failover needs Kubernetes 1.30. OpenShift gets only the basic install.",
+        "The chart leaves out what cannot work. Without Helm, apply manifests/overlays/basic.",
         Symptom.NONE,
     ),
     Code(

@@ -4,7 +4,7 @@ Both daemons call it when a configuration object or a Namespace changes; so do t
 
 If an object is invalid, its last valid revision stays in effect. After a restart none may be known: an invalid pool is then
 listed in Config.broken_pools, and its Services keep their IPs but no new ones are allocated. Deletions apply at once. One
-invalid object never affects another.
+invalid object never affects another, but Services that an invalid pool is meant for wait for it (Config.intended_pools).
 
 When two objects conflict (overlapping pools, a duplicate community alias), exactly one loses. An unchanged active object wins;
 among new and changed ones the older wins (by creationTimestamp, then name). The loser falls back to its last valid revision if
@@ -94,6 +94,7 @@ class _Candidate(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
     current: ConfigObject | None
     last: ConfigObject | None
+    document: Mapping[str, Any]
 
     @property
     def revisions(self) -> tuple[ConfigObject, ...]:
@@ -175,18 +176,23 @@ def compile_config(
                 collector.add(ref, own_findings)
         if applies:
             last = _last_valid(last_valid.get(ref), metadata)
-            candidates[ref.kind].append(_Candidate(ref, metadata, current, last))
+            candidates[ref.kind].append(_Candidate(ref, metadata, current, last, document))
         elif current is not None:
             for_other_nodes[ref] = current
 
     pool_labels = _labels_of_pools(candidates)
     config, active = _config(candidates, pool_labels, namespaces, context, collector)
     config = _with_other_nodes(config, for_other_nodes, pool_labels, collector)
+    intended_pools = []
     for kind in STRUCTS:
         for candidate in candidates[kind]:
             current_in_effect = candidate.current is not None and active.get(candidate.ref) is candidate.current
             if not current_in_effect:
                 problems.append(_fallback_warning(candidate, active))
+                if kind == "IPAddressPool" and not context.node:  # A speaker allocates nothing.
+                    with collector.isolate(candidate.ref):
+                        intended_pools.append(to_model.intended_pool(candidate.ref.name, candidate.document, namespaces))
+    config = msgspec.structs.replace(config, intended_pools=tuple(intended_pools))
     valid = {ref: _resolved(revision, config.communities) for ref, revision in active.items()}
     ordered = tuple(sorted(problems, key=_problem_order))
     return Compiled(config, ordered, MappingProxyType(valid), MappingProxyType(collector.failures))

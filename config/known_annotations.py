@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from config import ignored_advertisements
 from config.bgp_sessions import BGP_SESSIONS
 from config.gateway import GATEWAY
 from config.ip_conflicts import TAKEN_ADDRESSES
@@ -32,6 +33,7 @@ from config.rules import (
     LEGACY_PREFIX,
     MAINTENANCE,
     METALLB_PREFIX,
+    NOTED_IPS,
     OWN_PREFIX,
     PING,
     PREFIXES,
@@ -117,9 +119,10 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 RESTRICTED_POOL,
                 "private",
-                "The Service's pool, if that has serviceAllocation. Keeps it out of other pools while that one is missing.",
+                "The Service's pool, if that is restricted. Keeps it out of open pools after it has lost its IP.",
                 managed=True,
             ),
+            Annotation(NOTED_IPS, "shop/web 192.0.2.10", "The Service's IPs, which it prefers after a restore.", managed=True),
             Annotation(HANDOVER, "gives shop/new", "Progress of an IP transfer.", managed=True),
         ),
         "IPAddressPool": (
@@ -169,6 +172,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
         "Namespace": (Annotation(f"{OWN_PREFIX}max-addresses", "5", "Quota of distinct IPs for its Services."),),
         "ConfigurationState": (
             Annotation(BGP_SESSIONS, "tor-1=up,tor-2=down", "State of the node's BGP sessions.", managed=True),
+            Annotation(ignored_advertisements.ANNOTATION, "BGPAdvertisement/a", "Ignored as invalid.", managed=True),
             Annotation(GATEWAYS, "192.0.2.1", "The node's default gateways.", managed=True),
             Annotation(API_IPS, "192.0.2.100", "The IPs that `metallb-py api-ip` holds on the node.", managed=True),
             Annotation(NETWORKS, '{"eth0": ["192.0.2.0/24"]}', "The node's subnets, by interface.", managed=True),
@@ -186,8 +190,6 @@ KNOWN: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {kind: tuple(annotation.name for annotation in of_kind) for kind, of_kind in ANNOTATIONS.items()}
 )
 MANAGED: Final = frozenset(annotation.name for of_kind in ANNOTATIONS.values() for annotation in of_kind if annotation.managed)
-OBSOLETE: Final = frozenset({f"{OWN_PREFIX}kept-addresses-for"})
-"""Annotations that stored objects may still have."""
 UNKNOWN_MAX: Final = 10
 """How many of a Service's unknown annotations count. An Event has no room for more, and each suggestion is costly."""
 _DOMAINS: Final = ("metallb", "metallb.universe", "lb.metallb-py", "metallb-py")
@@ -256,8 +258,6 @@ def _similar(kind: str, key: str) -> tuple[str, ...]:
 
 
 def _remedy(kind: str, key: str) -> str:
-    if key in OBSOLETE:
-        return "it is no longer needed; remove it"
     if right_kind := _kind_with(key):
         return f"it belongs on a {right_kind}"
     if similar := _similar(kind, key):

@@ -35,8 +35,24 @@ def nearest(written: str, known: Iterable[str]) -> tuple[str, ...]:
 
 def did_you_mean(written: str, known: Iterable[str]) -> str:
     """Return a "did you mean" hint; empty if no known name is similar."""
-    similar = nearest(written, known)
+    similar = nearest(written, (name for name in known if _may_mean(written, name)))
     return f"did you mean {' or '.join(similar)}?" if similar else ""
+
+
+def _may_mean(written: str, known: str) -> bool:
+    """Return whether two names can stand for one thing: initContainers is no extraContainers, and frrMetrics no frr."""
+    extra = _without_words_of(known, written)
+    missing = _without_words_of(written, known)
+    if extra and missing:
+        return SequenceMatcher(None, extra, missing, autojunk=False).ratio() >= _MIN_WORD_RATIO
+    return len(extra) < len(_letters(known))
+
+
+def _without_words_of(other: str, name: str) -> str:
+    """Return the letters of those words of a name that the other lacks."""
+    shared = _words(other)
+    words = (word.lower() for word in _WORD.findall(name))
+    return "".join(word for word in words if word.removesuffix("s") not in shared)
 
 
 def _similarity(written: str, known: str) -> float:

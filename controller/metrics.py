@@ -122,7 +122,7 @@ class Metrics(Collector):
                 "Service status updates that are queued or being retried.",
                 snapshot.pending_writes,
             ),
-            ("waiting_services", "Services waiting for an external IP.", snapshot.waiting),
+            ("waiting_services", "Services that have no external IP yet.", snapshot.waiting),
             ("kept_services", "Deleted Services whose IPs are retained.", snapshot.retained),
         )
         for name, text, value in gauges:

@@ -20,7 +20,7 @@ from config.kinds.configuration_state import LABEL_NODE_NAME
 from config.model import EXCLUDE_LABEL, InterfaceName, IPAddress, NodeName
 from config.networks import Network, Networks
 from controller.decide.world import Nodes
-from metallb_py.kube import objects
+from metallb_py.kube import k3s, objects
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.configuration_state import STATES
 from metallb_py.kube.error_isolation import Failures
@@ -52,6 +52,8 @@ class NodeView(msgspec.Struct, frozen=True):
     unreachable: bool = False
     """Whether its kubelet has stopped reporting (Ready=Unknown)."""
     network_unavailable: bool = False
+    may_own_finalizer: bool | None = True
+    """See k3s.may_own_finalizer()."""
 
 
 class StateView(msgspec.Struct, frozen=True):
@@ -79,7 +81,10 @@ def node_view(node: objects.Node) -> NodeView:
     conditions = node.status.conditions or ()
     unreachable = any(condition.type == "Ready" and condition.status == "Unknown" for condition in conditions)
     excluded = EXCLUDE_LABEL in (node.metadata.labels or {})
-    return NodeView(node.key, node.uid, node.version, addresses, excluded, unreachable, node.network_unavailable)
+    may_own_finalizer = k3s.may_own_finalizer(k3s.arguments(node.metadata.annotations))
+    return NodeView(
+        node.key, node.uid, node.version, addresses, excluded, unreachable, node.network_unavailable, may_own_finalizer
+    )
 
 
 def state_view(state: objects.RawObject) -> StateView:
@@ -280,6 +285,7 @@ class OptionalWatch[T: KeyedObject]:
                     consequence=self._consequence,
                     remedy=grant if isinstance(error, Forbidden) else f"install the {self._resource.kind} CRD",
                 )
+                self._store.kind_removed = True
                 self._store.replace((), self._fingerprint)
                 self._dirty.set()
         except KubeError:

@@ -32,13 +32,14 @@ class SpeakerWait:
 
     def is_due(self) -> bool:
         """Return whether a Service needs an IP before any speaker has reported its node's networks."""
-        if self._over or self._stores.unsynced:
+        no_report_can_arrive = self._stores.node_stores.states.kind_removed
+        if self._over or self._stores.unsynced or no_report_can_arrive:
             return False
         self._over = self._reported()
         if self._over:
             return False
         services = self._stores.services.snapshot().values()
-        return any(service.load_balancer and not service.recorded.addresses for service in services)
+        return any(service.wants_ip and not service.recorded.addresses for service in services)
 
     async def wait(self) -> None:
         """If a speaker Pod is starting, wait for the first report."""

@@ -74,9 +74,11 @@ def previous(table: RetentionTable, now: float) -> Mapping[str, PreviousStatus]:
 
 
 def last(table: RetentionTable, now: float) -> Mapping[str, LastStatus]:
-    """Return the last IPs of deleted Services, oldest first."""
+    """Return the IPs that Services have given up, oldest first."""
     return {
-        key: LastStatus(addresses=[str(address) for address in entry.addresses], age_s=round(now - entry.since, 3))
+        key: LastStatus(
+            addresses=list(map(str, entry.addresses)), age_s=round(now - entry.since, 3), restricted_pool=entry.restricted_pool
+        )
         for key, entry in table.last.entries.items()
     }
 

@@ -11,7 +11,8 @@ What it does, in this order:
   covered by a tmpfs of symlinks to the original entries, so the host's directories are never written.
 * With `booted_at`, a time namespace gives the program the uptime of its node.
 * Directories in `hide` appear empty except for `keep`, as does any parent of `keep` that the user may not enter (a checkout in
-  /root). Containers therefore cannot see each other's files, whatever their user.
+  /root). Containers therefore cannot see each other's files, whatever their user. The links that lead to `keep` stay too, as
+  from a virtual environment to a Python of pyenv or uv.
 * With `read_only`, only writable volumes, `scratch`, /dev/shm and /proc can be written.
 * It drops the capabilities that SPEC does not list from the bounding set, sets no_new_privs and takes its user and groups.
 
@@ -113,7 +114,7 @@ class Spec(TypedDict):
     user: int
     groups: list[int]  # The first is the group of the process, the others supplement it.
     hide: list[str]
-    keep: list[str]  # Directories that can be seen wherever they are.
+    keep: list[str]  # Directories and files that can be reached by these names, wherever they are.
     read_only: bool
     booted_at: float | None  # When its node was powered on, by CLOCK_BOOTTIME; None: with the host.
     pid_file: str
@@ -168,6 +169,26 @@ def _first_inaccessible(path: Path, spec: Spec) -> Path | None:
     return None
 
 
+def _links_on_the_way(path: Path) -> list[Path]:
+    """Return the real places of all symbolic links that the kernel follows to reach a path, which must exist."""
+    links = []
+    for step in (*reversed(path.parents), path):
+        if step.is_symlink():
+            folder = step.parent.resolve()
+            links += [folder / step.name, *_links_on_the_way(folder / step.readlink())]
+    return links
+
+
+def _make_mount_point(path: Path, *, is_file: bool) -> None:
+    if path.exists():
+        return
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if is_file:
+        path.touch()
+    else:
+        path.mkdir()
+
+
 class _MountView:
     """Arranges the container's view of the file system."""
 
@@ -177,16 +198,23 @@ class _MountView:
         self._covers: set[int] = set()  # The devices of the file systems that _cover() mounted.
         mount("none", "/", "none", MS_REC | MS_SLAVE)
         self._originals.mkdir(exist_ok=True)
-        keep = [Path(path).resolve() for path in (*spec["keep"], spec["scratch"])]
-        hide = {Path(path).resolve() for path in spec["hide"]} | {_first_inaccessible(path, spec) for path in keep}
+        names = [Path(path) for path in (*spec["keep"], spec["scratch"])]
+        keep = {name.resolve() for name in names}
+        files = {path for path in keep if not path.is_dir()}
+        links = {link: link.resolve() for name in names for link in _links_on_the_way(name)}
+        hide = {Path(path).resolve() for path in spec["hide"]} | {_first_inaccessible(path, spec) for path in (*keep, *links)}
         # Opened before anything is hidden: the directories to keep are shown again through these.
         opened = {path: os.open(path, os.O_PATH | os.O_CLOEXEC) for path in keep}
         for directory in sorted(each for each in hide if each is not None and each.exists()):
             mount(self._source_name, str(directory), "tmpfs", 0)
             directory.chmod(0o755)
             for path in sorted(path for path in keep if path.is_relative_to(directory)):
-                path.mkdir(parents=True, exist_ok=True)
+                _make_mount_point(path, is_file=path in files)
                 mount(f"/proc/self/fd/{opened[path]}", str(path), "none", MS_BIND)
+        for link, target in links.items():
+            if not link.is_symlink():  # It has just been hidden.
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(target)
         for descriptor in opened.values():
             os.close(descriptor)
         mount(self._source_name, str(self._originals), "tmpfs", 0)

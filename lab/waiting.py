@@ -24,13 +24,25 @@ class WaitTimeoutError(LabError):
     """The condition did not hold in time."""
 
 
-def wait_for[T](condition: Callable[[], T | None], what: str = "", *, timeout_s: float = TIMEOUT_S, retry: Errors = ()) -> T:
-    """Block until the condition holds; raise WaitTimeoutError, which names `what`, if it does not in time."""
+def wait_for[T](
+    condition: Callable[[], T | None],
+    what: str = "",
+    *,
+    timeout_s: float = TIMEOUT_S,
+    retry: Errors = (),
+    check: Callable[[], None] | None = None,
+) -> T:
+    """Block until the condition holds; raise WaitTimeoutError, which names `what`, if it does not in time.
+
+    `check` is called after each failed attempt. It raises if further waiting is useless.
+    """
     poll = _Poll(what or _name(condition), timeout_s)
     while True:
         with poll.attempt(retry):
             if value := condition():
                 return value
+        if check is not None:
+            check()
         time.sleep(poll.pause_s())
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import io
 import os
 import signal
@@ -10,13 +9,14 @@ import sys
 from collections.abc import Sequence
 from contextlib import ExitStack, nullcontext
 
+from config.suggestions import nearest
 from config.text import MESSAGE_MAX, sanitize
 from lbctl.commands import HIDDEN, SUBCOMMANDS, build_parser
 from lbctl.commands.leading_flags import for_completion, subcommand_first
 from lbctl.options import EXIT_ERROR, EXIT_OK, CommandError, cluster_flags
 from lbctl.output import advice
 from lbctl.output.terminal import guarded
-from metallb_py.bootstrap.fast_imports import importing
+from metallb_py.bootstrap.lazy_imports import lazy_libraries
 from metallb_py.kube.access import CredentialsError
 from metallb_py.kube.errors import KubeError
 
@@ -85,11 +85,11 @@ def _dispatch(arguments: list[str], until_exit: ExitStack, *, own_process: bool)
         arguments = [*arguments[1:], "--help"]
     name = arguments[0]
     if name not in SUBCOMMANDS | HIDDEN and not name.startswith("-"):
-        similar = difflib.get_close_matches(name, SUBCOMMANDS, 1)
+        similar = nearest(name, SUBCOMMANDS)
         guess = f"did you mean {similar[0]!r}? " if similar else ""
         print(f"lbctl: unknown subcommand {name!r}; {guess}run `lbctl --help` for usage", file=sys.stderr)
         return EXIT_ERROR
-    with importing() if own_process else nullcontext():  # importing() changes the state of the whole process.
+    with lazy_libraries() if own_process else nullcontext():  # lazy_libraries() changes the state of the whole process.
         parser = build_parser([name])
     options = parser.parse_args(arguments)
     until_exit.enter_context(advice.for_cluster(cluster_flags(options)))  # An error's message may advise a command too.

@@ -73,7 +73,7 @@ async def _read(client: KubeClient, facts: Facts, namespace: str) -> Application
     outcomes = {INGRESSES.plural: ingresses.outcome, **routing.unlisted}
     forbidden = tuple(plural for plural, outcome in outcomes.items() if outcome is ListOutcome.FORBIDDEN)
     try:
-        listing = await client.list_all(workloads.PODS.reduced(_owners_and_placement))
+        listing = await client.list_all(workloads.PODS.reduced(_without_status))
     except Forbidden:
         return Applications(ingresses, None, (*forbidden, PODS.plural), routing)
     except KubeError:
@@ -102,8 +102,5 @@ async def _optional[T: KeyedObject](client: KubeClient, resource: Resource[T], f
     return tuple(listing.items)
 
 
-def _owners_and_placement(pod: workloads.Pod) -> workloads.Pod:
-    labels = {key: value for key, value in (pod.metadata.labels or {}).items() if key == workloads.TEMPLATE_HASH}
-    metadata = replace(pod.metadata, labels=labels, annotations=None)
-    containers = pod.spec.containers if pod.spec.host_network else None  # For the version of the CNI.
-    return workloads.Pod(metadata=metadata, spec=replace(pod.spec, containers=containers))
+def _without_status(pod: workloads.Pod) -> workloads.Pod:
+    return workloads.Pod(metadata=replace(pod.metadata, annotations=None), spec=pod.spec)

@@ -30,10 +30,11 @@ from metallb_py.kube.client import KubeClient
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """Doctor's `result`, and the `uncontested` IPs, which no foreign host has. The other fields are for `lbctl explain`."""
+    """Doctor's `result`, and what the probes add to the Facts. The last three fields are for `lbctl explain`."""
 
     result: CheckResult
     uncontested: frozenset[str]
+    connected: frozenset[IPAddress]
     causes: Sequence[Cause]
     connections: tuple[Connection, ...]
     untried: tuple[str, ...]
@@ -79,12 +80,13 @@ def conclude(facts: Facts, later: Facts, probed: Answers, left_out: Sequence[Omi
     left_out = [*left_out, *(Omission("its IP moved during the test", service) for service in sorted(moved))]
     findings, inconclusive = judge(facts, probed)
     failures, warnings = by_severity(finding for _, finding in findings)
-    causes = [(_label(finding, accepted(probed)), finding) for finding in (*failures, *warnings)]
+    connected = frozenset(accepted(probed))
+    causes = [(_label(finding, connected), finding) for finding in (*failures, *warnings)]
     untried = untried_connections(facts, probed, [*left_out, *dict.fromkeys(inconclusive)])
-    return Probed(evaluate(facts, probed, left_out), uncontested(probed), causes, connections(probed), untried)
+    return Probed(evaluate(facts, probed, left_out), uncontested(probed), connected, causes, connections(probed), untried)
 
 
-def _label(finding: Finding, working: Sequence[IPAddress]) -> Label:
+def _label(finding: Finding, working: frozenset[IPAddress]) -> Label:
     """Except for a conflict, a failure is only a warning while another port of the IP works."""
     if finding.advisory:
         return Label.WARNING

@@ -6,9 +6,8 @@ before metallb-py is installed. Afterwards, the speakers' own tests are better e
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -16,16 +15,13 @@ from typing import Final
 import msgspec
 
 from lbctl.documents.trees import Object, at, metadata_map
+from metallb_py.kube import k3s
 from metallb_py.kube.objects import Node
 
 Version = tuple[int, int]
-PodImages = Iterable[tuple[str, Sequence[str]]]
-"""The name of each Pod, with its images."""
 
 KUBERNETES_MIN: Final = (1, 30)
 """The first version with ValidatingAdmissionPolicy, without which the chart rejects fast failover."""
-CILIUM_MIN: Final = (1, 19)
-"""In place of kube-proxy, older versions can end all connections of a Pod that is set to not ready."""
 CILIUM: Final = "Cilium"
 ANTREA: Final = "Antrea"
 _AGENTS: Final = {
@@ -36,8 +32,6 @@ _AGENTS: Final = {
     "ovnkube-node": "OVN-Kubernetes",
 }
 """The CNIs that can replace kube-proxy, by the name of their DaemonSet."""
-_K3S_ARGUMENTS: Final = "k3s.io/node-args"
-"""The annotation in which k3s lists a node's arguments, with those from its configuration files."""
 _VERSION: Final = re.compile(r"v?(\d{1,4})\.(\d{1,4})\b")
 
 
@@ -73,7 +67,6 @@ class Platform:
     """The version of the newest kubelet, which the API server has at least."""
     cni: str = ""
     """The CNI, if it is one that can replace kube-proxy."""
-    cni_version: Version | None = None
     lacks_kube_proxy: bool = False
     """Whether such a CNI runs, and nothing shows a kube-proxy. One that systemd starts cannot be seen."""
     has_seen_pods: bool = False
@@ -95,10 +88,6 @@ class Platform:
             return f"fast failover needs Kubernetes 1.30, and the nodes run {_dotted(self.kubernetes)}"
         if self.distribution is Distribution.OPENSHIFT:
             return "OpenShift gets only the basic install"
-        if self.cni == CILIUM and self.lacks_kube_proxy and self.cni_version and self.cni_version < CILIUM_MIN:
-            return (
-                f"Cilium {_dotted(self.cni_version)} replaces kube-proxy, where fast failover can end all connections of a Pod"
-            )
         return ""
 
     @property
@@ -106,32 +95,23 @@ class Platform:
         """Why traffic steering would not work; empty if it would."""
         return f"traffic steering needs kube-proxy, which {self.cni} seems to replace" if self.lacks_kube_proxy else ""
 
-    @property
-    def may_have_old_cilium(self) -> bool:
-        """Whether a Cilium older than CILIUM_MIN cannot be ruled out. It may replace even a kube-proxy that still runs."""
-        is_known_to_be_new = self.cni_version is not None and self.cni_version >= CILIUM_MIN
-        return (self.cni == CILIUM and not is_known_to_be_new) or not self.has_seen_pods
 
-
-def judge(nodes: Sequence[Object | Node], pods: PodImages | None) -> Platform:
-    """Return the platform of these Nodes and of the Pods of all namespaces, which are None if they are unknown."""
+def judge(nodes: Sequence[Object | Node], pods: Iterable[str] | None) -> Platform:
+    """Return the platform of these Nodes, given the names of all namespaces' Pods, or None if those are unknown."""
     documents = [msgspec.to_builtins(node) if isinstance(node, Node) else node for node in nodes]
     distribution = next(filter(None, map(distribution_of, documents)), Distribution.OTHER)
     kubelets = [_version(at(node, "status.nodeInfo.kubeletVersion", "")) for node in documents]
     kubernetes = max(filter(None, kubelets), default=None)
     has_kube_proxy = _runs_kube_proxy_outside_pods(distribution, documents)
     cni = ""
-    versions: list[Version | None] = []
-    for name, images in pods or ():
+    for name in pods or ():
         daemon_set, _, _ = name.rpartition("-")
         if name.startswith(("kube-proxy-", "openshift-kube-proxy-")):  # A static Pod's name ends with that of its node.
             has_kube_proxy = True
         elif daemon_set in _AGENTS:
             cni = _AGENTS[daemon_set]
-            versions += (_version(image_tag(image)) for image in images[:1])
-    cni_version = min(filter(None, versions), default=None)
     lacks_kube_proxy = bool(cni) and not has_kube_proxy
-    return Platform(distribution, kubernetes, cni, cni_version, lacks_kube_proxy, has_seen_pods=pods is not None)
+    return Platform(distribution, kubernetes, cni, lacks_kube_proxy, has_seen_pods=pods is not None)
 
 
 def distribution_of(node: Object) -> Distribution:
@@ -144,26 +124,15 @@ def distribution_of(node: Object) -> Distribution:
         Distribution.MICROK8S: "microk8s.io/cluster" in labels,
         Distribution.MINIKUBE: "minikube.k8s.io/name" in labels,
         Distribution.KIND: at(node, "spec.providerID", "").startswith("kind://"),
-        Distribution.K3S: "+k3s" in at(node, "status.nodeInfo.kubeletVersion", "") or _K3S_ARGUMENTS in annotations,
+        Distribution.K3S: "+k3s" in at(node, "status.nodeInfo.kubeletVersion", "") or k3s.ARGUMENTS in annotations,
         Distribution.RKE1: "rke.cattle.io/internal-ip" in annotations,
     }
     return next((distribution for distribution, is_seen in signs.items() if is_seen), Distribution.OTHER)
 
 
-def k3s_arguments(annotations: Mapping[str, str]) -> list[str]:
-    """Return the arguments of k3s on the Node with these annotations, with each flag apart from its value."""
-    try:
-        listed = json.loads(annotations.get(_K3S_ARGUMENTS, "[]"))
-    except ValueError, RecursionError:
-        return []
-    if not isinstance(listed, list):
-        return []
-    return [part for argument in listed for part in str(argument).split("=", 1)]
-
-
 def _runs_kube_proxy_outside_pods(distribution: Distribution, nodes: Sequence[Object]) -> bool:
     if distribution is Distribution.K3S:
-        return not any("--disable-kube-proxy" in k3s_arguments(metadata_map(node, "annotations")) for node in nodes)
+        return not any("--disable-kube-proxy" in k3s.arguments(metadata_map(node, "annotations")) for node in nodes)
     return distribution in {Distribution.MICROK8S, Distribution.RKE1}
 
 

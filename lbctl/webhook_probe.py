@@ -19,7 +19,7 @@ from metallb_py.kube.errors import KubeError
 from metallb_py.kube.resources import resource_of
 
 WEBHOOK: Final = rf'webhook "(create\.)?ipaddresspoolvalidationwebhook\.{GROUP}"'
-"""A pattern. The name has no prefix in MetalLB and in 0.14.0."""
+"""A pattern. The name has no prefix in MetalLB."""
 OVERLAPPING_POOL: Final = {
     "apiVersion": f"{GROUP}/v1beta1",
     "kind": "IPAddressPool",

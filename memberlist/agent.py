@@ -20,6 +20,7 @@ from memberlist.effects import (
     CloseStream,
     Effect,
     Endpoint,
+    ExpectNoRestart,
     Input,
     Join,
     JoinAnswered,
@@ -222,6 +223,10 @@ class Agent:
         self._leaves.append(spread)
         self._take(Leave())
         await asyncio.wait([spread], timeout=timeout_s)
+
+    def expect_no_restart(self, name: str) -> None:
+        """Declare a suspect dead at once, because its process is gone for good."""
+        self._take(ExpectNoRestart(name))
 
     def update_meta(self, meta: bytes) -> None:
         """Gossip new metadata for this member.

@@ -46,6 +46,7 @@ from memberlist.effects import (
     Cause,
     Effect,
     Endpoint,
+    ExpectNoRestart,
     Input,
     Join,
     Leave,
@@ -235,6 +236,8 @@ class Core:
             case Leave():
                 self.members.leave(now)
                 self._leave_unreported = True
+            case ExpectNoRestart(name=name):
+                return self._resolver.expect_no_restart(name, now)
             case UpdateMeta(meta=meta):
                 self.members.set_meta(meta, hold=self._must_hold_meta(now))
             case BePatient():

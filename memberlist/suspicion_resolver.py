@@ -75,6 +75,13 @@ class SuspicionResolver:
                 return [] if record is None else self._resolve(record, now)
         return []
 
+    def expect_no_restart(self, name: str, now: float) -> list[Effect]:
+        """Declare a suspect dead at once."""
+        record = self._members.get(name)
+        if record is None or record.suspicion is None:
+            return []
+        return self._declare(record, now)
+
     def tick(self, now: float) -> list[Effect]:
         """Handle every suspicion that has timed out."""
         suspects = self._members.suspects()

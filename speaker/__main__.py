@@ -1,12 +1,12 @@
-"""`python -m speaker`: runs speaker/main.py, with metallb_py.bootstrap.fast_imports around the imports for a faster start."""
+"""`python -m speaker`: runs speaker/main.py, whose libraries import lazily."""
 
 from __future__ import annotations
 
 import sys
 
-from metallb_py.bootstrap.fast_imports import importing
+from metallb_py.bootstrap.lazy_imports import lazy_libraries
 
-with importing():
+with lazy_libraries():
     from speaker.main import main
 
 if __name__ == "__main__":

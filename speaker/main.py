@@ -11,8 +11,8 @@ import sys
 from functools import partial
 
 from config.text import LINE_MAX, sanitize
-from metallb_py.bootstrap.fast_imports import importing
 from metallb_py.bootstrap.flags import FlagError, exit_on_error, exit_with_error
+from metallb_py.bootstrap.lazy_imports import lazy_libraries
 from metallb_py.bootstrap.sockets import require_sockets
 from metallb_py.kube.auth import Credentials, CredentialsError
 from metallb_py.telemetry import tasks
@@ -42,7 +42,7 @@ def main() -> int:
         exit_with_error(PROGRAM, FlagError("the namespace is not set: use --namespace or METALLB_NAMESPACE"))
     configure(settings.log_level, component=PROGRAM, plain=partial(sanitize, longest=LINE_MAX))
 
-    with loading_exabgp(settings.bgp_starter, credentials, namespace), importing():
+    with loading_exabgp(settings.bgp_starter, credentials, namespace), lazy_libraries():
         from speaker.run import run  # noqa: PLC0415 - The rest of the speaker loads at the same time as ExaBGP.
 
     log = get_logger(PROGRAM)

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import shutil
 import subprocess
@@ -22,9 +21,6 @@ ROOT: Final = Path(__file__).parents[1]
 
 def main() -> int:
     """Run the tests and report; return the exit status."""
-    if importlib.util.find_spec("slipcover") is None:
-        sys.stderr.write("Coverage is not measured: Slipcover is not installed. It has no build for Python 3.15.\n")
-        return pytest.main(sys.argv[1:])
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["metallb-py"]["covered"]
     pure = pure_files(ROOT) | {ROOT / name for name in settings["also"]}
     packages = sorted({path.relative_to(ROOT).parts[0] for path in pure})

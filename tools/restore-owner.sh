@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 restore="chown --no-dereference --from=0 --reference=."
 mkdir -p build
 $restore build
-for made in .python .venv build/image-venv; do
+for made in .python .venv build/coverage-venv; do
     [ ! -e "$made" ] || $restore --recursive "$made"
 done
 # shellcheck disable=SC2086

@@ -13,7 +13,7 @@ jobs:
     - uses: actions/checkout@v6
       with: {persist-credentials: false}
     - uses: actions/setup-python@v6
-      with: {python-version-file: .python-version}
+      with: {python-version: "3.15"}
     - name: Compare the tag with the version
       run: |
         version=$(python3 -c 'from tools.release.product import product; print(product().version)')
@@ -42,7 +42,7 @@ jobs:
     - run: apt-get update && apt-get install --yes ca-certificates git make python3-venv
     - uses: actions/checkout@v6
     - run: git config --global --add safe.directory "$PWD"
-    - run: sh tools/set-up.sh image && build/image-venv/bin/python -m tools.release all --architecture=amd64 --architecture=arm64 --name="$IMAGE"
+    - run: make release IMAGE="$IMAGE"
       env: {IMAGE: "${{ steps.image.outputs.name }}"}
     - uses: actions/upload-artifact@v6
       with: {name: dist, path: dist}

@@ -13,7 +13,7 @@ jobs:
     steps:
     - uses: actions/checkout@v6
       with: {fetch-depth: 0, persist-credentials: false}  # Earlier releases are built from the history.
-    - uses: actions/setup-go@v6  # For MetalLB's own programs.
-      with: {go-version: stable, cache: false}
+    - uses: actions/setup-go@v6  # For flannel, kube-router and MetalLB's own programs.
+      with: {go-version: "1.27", cache: false}
     - run: sudo git config --global --add safe.directory '*'  # pip clones the checkout too.
     - run: sudo env "PATH=$PATH" .ci/run all

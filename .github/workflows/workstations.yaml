@@ -21,7 +21,7 @@ jobs:
     - uses: actions/checkout@v6
       with: {persist-credentials: false}
     - uses: actions/setup-python@v6
-      with: {python-version-file: .python-version}
+      with: {python-version: "3.15"}
     - run: python -m pip install . pytest pytest-asyncio pytest-timeout
     - run: lbctl --help
     # The plugins in conftest.py and addopts need Linux.

@@ -42,6 +42,7 @@ class ObjectMeta(ApiStruct, frozen=True, kw_only=True):
     generation: int = 0
     creation_timestamp: str = ""
     deletion_timestamp: str | None = None
+    finalizers: tuple[str, ...] | None = None
     generate_name: str = ""
     labels: Labels | None = None
     annotations: dict[str, str] | None = None

@@ -38,7 +38,7 @@ class Turn(IntEnum):
     HOST_PART_REQUEST = auto()
     """It requests a bare host part, such as ::80, that it did not have in that pool. A Service that had it goes first."""
     RECREATED = auto()
-    """A deleted Service of its name has left IPs, which it prefers."""
+    """A Service of its name has given up IPs, which it prefers."""
     REST = auto()
     """It has no claim, and takes any free IP."""
 
@@ -79,13 +79,14 @@ class AllocationOrder:
         in_status = self.displaced.get(service.key, ())
         if service.wanted_addresses:
             return self._turn_by_requested_ips(service, in_status)
-        had_ips = bool(in_status) or service.key in self.retention.entries
+        had_ips = bool(in_status or service.recorded.noted_ips) or service.key in self.retention.entries
+        without_claim = Turn.RECREATED if self.retention.last.of(service.key).addresses else Turn.REST
         if not had_ips:
-            return Turn.RECREATED if self.retention.last.of(service.key) else Turn.REST
+            return without_claim
         request = self.request_of(service)
         recoverable = self._recoverable_ips(request)
         if not recoverable:
-            return self._turn_by_host_part(request)
+            return min(self._turn_by_host_part(request), without_claim)
         keeps_current_ip = recoverable[0] in in_status
         if keeps_current_ip:
             return Turn.CURRENT_USER

@@ -27,7 +27,7 @@ class Outcome(StrEnum):
     KEPT = "kept"
     ASSIGNED = "assigned"
     RELEASED = "released"
-    """The Service is not, or no longer, a LoadBalancer and has no IP."""
+    """The Service was deleted or is no longer a LoadBalancer, and has no IP."""
     REFUSED = "refused"
     """The Service needs an IP and has none, or keeps its IP although its request cannot be met."""
 
@@ -100,6 +100,7 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
     """
     recorded = decision.recorded
     and_problem = f"; {problem}" if problem else ""
+    is_adopted = msgspec.structs.replace(assumed, noted_ips=recorded.noted_ips) == recorded  # `recorded` has no condition.
     match decision.outcome:
         case Outcome.REFUSED:
             return AssignedCondition(bool(recorded.addresses), condition_reason(decision.reason), decision.detail + and_problem)
@@ -109,7 +110,7 @@ def condition_for(decision: Decision, assumed: Recorded, problem: str) -> Assign
             return AssignedCondition(True, condition_reason(decision.reason), decision.detail + and_problem)
         case Outcome.KEPT if decision.reason in {Reason.NO_POOLS, Reason.AWAITS_POOL}:
             return assumed.condition  # The pool may be back soon.
-        case Outcome.KEPT if assumed == recorded and not problem:  # `recorded` has no condition, so neither has the Service.
+        case Outcome.KEPT if is_adopted and not problem:
             return None
         case Outcome.KEPT | Outcome.ASSIGNED:
             held = f'{format_ips(recorded.addresses)} from pool "{recorded.pool}"'

@@ -25,7 +25,7 @@ from controller.decide.world import Recorded, Service
 class Write(msgspec.Struct, frozen=True, kw_only=True):
     """A status update based on one resourceVersion of a Service, and the Events to emit afterwards.
 
-    `reverts` marks a write that puts back IPs that another client overwrote.
+    `reverts` marks a write that puts back IPs that another client overwrote, or clears those that it gave a deleted Service.
     """
 
     service: ServiceKey
@@ -129,7 +129,8 @@ class Writes:
             self._desired.pop(service.key, None)
             if recorded != current:
                 ingress_differs = current.addresses != recorded.addresses or current.plain != recorded.plain
-                reverts = decision.reverts and ingress_differs
+                got_ips_back = service.deleted and current.condition is None  # Our first write removed the condition.
+                reverts = (decision.reverts or got_ips_back) and ingress_differs
                 self._desired[service.key] = _Desired(service.uid, current, recorded, decision.events_after_write, reverts)
 
     def observed(self, service: Service) -> None:

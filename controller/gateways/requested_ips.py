@@ -93,7 +93,7 @@ class GatewayRequests:
         view = self.store.get(ObjectKey(gateway))
         namespaces = self._namespaces(gateway)
         labelled = [self._services[key] for key in self._by_gateway.get(gateway, ())]
-        load_balancers = [service for service in labelled if service.load_balancer]
+        load_balancers = [service for service in labelled if service.wants_ip]
         trusted = [service for service in load_balancers if service.namespace in namespaces]
         if not trusted and view is not None and view.wanted:
             trusted = [service for service in load_balancers if set(view.wanted) == set(service.recorded.addresses)]

@@ -1,4 +1,4 @@
-"""Provides etcd, Kubernetes, Helm, Traefik, CoreDNS and Go: from the directory in KUBEBUILDER_ASSETS, or else from conda-forge.
+"""Provides etcd, Kubernetes, Helm, Traefik and CoreDNS: from the directory in KUBEBUILDER_ASSETS, or else from conda-forge.
 
 Downloads are cached outside the checkout. `python -m lab.cluster.binaries` makes all of them in advance, or with `--lab`
 only the lab's. After changing a version here, run `python -m lab.cluster.update_pins`, which writes the checksums to pins.txt.
@@ -24,7 +24,7 @@ from lab.paths import PrerequisiteError
 KUBERNETES: Final = "1.34.3"
 OLDEST_KUBERNETES: Final = "1.29.4"
 OLDEST_HELM: Final = "3.14.4"
-OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1", "coredns": "1.8.4", "go": "1.26.3"}
+OTHER_VERSIONS: Final = {"etcd": "3.4.16", "kubernetes-helm": "4.2.0", "traefik": "3.7.1", "coredns": "1.8.4"}
 PACKAGES: Final = {
     "etcd": ("etcd",),
     "kubernetes-server": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
@@ -96,14 +96,6 @@ def oldest_helm() -> Path:
         return CONDA_FORGE.programs("kubernetes-helm", OLDEST_HELM, ["helm"]) / "helm"
     except (DownloadError, OSError) as error:
         raise PrerequisiteError(f"cannot download Helm {OLDEST_HELM}: {error}") from error
-
-
-def go() -> Path:
-    """Return the go command, inside its toolchain; raises like install()."""
-    try:
-        return CONDA_FORGE.files("go", OTHER_VERSIONS["go"]) / "go" / "bin" / "go"
-    except (DownloadError, OSError) as error:
-        raise PrerequisiteError(f"cannot download Go: {error}") from error
 
 
 def kubeadm() -> Path:

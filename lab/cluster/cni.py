@@ -76,12 +76,14 @@ def configure_plugins(disk: Path, node: Node, cni: Cni) -> None:
     for name in ("bridge", "host-local", "loopback", "portmap"):
         (disk / PLUGINS / name).unlink(missing_ok=True)
         (disk / PLUGINS / name).symlink_to(Path(DEBIAN_PLUGINS, name))
+    (disk / CONFIGURATION).parent.mkdir(exist_ok=True)
+    if cni.is_cilium:  # Its agent writes the configuration.
+        return
     if cni is Cni.FLANNEL:
         (disk / PLUGINS / "flannel").write_text(_FLANNEL_PLUGIN, encoding="utf-8")
         (disk / PLUGINS / "flannel").chmod(0o755)
     portmap = {"type": "portmap", "capabilities": {"portMappings": True}}
     configuration = {"cniVersion": "0.4.0", "name": "pods", "plugins": [_bridge(node, cni), portmap]}
-    (disk / CONFIGURATION).parent.mkdir(exist_ok=True)
     (disk / CONFIGURATION).write_text(json.dumps(configuration), encoding="utf-8")
 
 
@@ -101,6 +103,8 @@ def _bridge(node: Node, cni: Cni) -> dict[str, Any]:
             return plugin | {"type": "flannel", "bridge": POD_BRIDGE, "isDefaultGateway": True, "mtu": VXLAN_MTU}
         case Cni.KUBE_ROUTER:
             return plugin | {"bridge": "kube-bridge", "isDefaultGateway": True}
+        case Cni.CILIUM | Cni.CILIUM_BESIDE_KUBE_PROXY:
+            raise AssertionError("Cilium has no bridge")
 
 
 def install_daemons(disk: Path, node: Node, cni: Cni) -> dict[str, str]:

@@ -6,14 +6,13 @@ The programs are cached outside the checkout. `python -m lab.cluster.cni_build` 
 from __future__ import annotations
 
 import hashlib
-import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Final
 
-from lab.cluster import binaries
+from lab.cluster import binaries, go_toolchain
 from lab.cluster.conda import made_once, say
 from lab.paths import PrerequisiteError
 
@@ -29,10 +28,10 @@ _PROGRESS_S: Final = 30
 
 
 def programs() -> Path:
-    """Return the directory with `flannel` and `kube-router`. Only the first call needs the network.
+    """Return the directory with `flannel` and `kube-router`. Only the first call needs Go and the network.
 
     Raises:
-        PrerequisiteError: a download or the build failed.
+        PrerequisiteError: Go is missing or too old, or a download or the build failed.
     """
     pins = (MODULE / "go.mod").read_bytes() + (MODULE / "go.sum").read_bytes()
     key = hashlib.sha256(pins).hexdigest()[:12]
@@ -43,13 +42,16 @@ def programs() -> Path:
 
 
 def _build(folder: Path) -> None:
-    binaries.go()
+    try:
+        go = go_toolchain.command()
+    except PrerequisiteError as error:
+        raise PrerequisiteError(f"cannot build flannel and kube-router: {error}") from None
     _WORK.mkdir(parents=True, exist_ok=True)
     _LOG.write_text("", encoding="utf-8")
     say("build: flannel and kube-router, once; this takes about six minutes on two cores")
-    _go("mod", "download", _FLANNEL)
+    _run(go, "mod", "download", _FLANNEL)
     _remove_udp_backend()
-    _go("build", "-v", *_QUICK_BUILD, "-o", str(folder), "tool")
+    _run(go, "build", "-v", *_QUICK_BUILD, "-o", str(folder), "tool")
     shutil.rmtree(_WORK)
 
 
@@ -61,20 +63,18 @@ def _remove_udp_backend() -> None:
         (package / "udp.go").write_text("package udp\n", encoding="utf-8")
 
 
-def _go(*arguments: str) -> None:
-    environment = os.environ | {
+def _run(go: Path, *arguments: str) -> None:
+    environment = go_toolchain.environment() | {
         "GOCACHE": str(_WORK / "compiled"),
         "GOMODCACHE": str(_MODULES),
         "GOFLAGS": "-mod=readonly -modcacherw -buildvcs=false",
-        "GOTOOLCHAIN": "local",
         "GOWORK": "off",
         "CGO_ENABLED": "0",
         "GODEBUG": "goindex=0",  # Go's index of a module would still list the files of the UDP backend.
         "GOGC": "400",  # The compiler spends less time on collecting garbage.
     }
-    environment.pop("GOROOT", None)
-    with _LOG.open("a") as log, subprocess.Popen([binaries.go(), *arguments], cwd=MODULE, env=environment, stderr=log) as go:
-        status = _wait_with_progress(go)
+    with _LOG.open("a") as log, subprocess.Popen([go, *arguments], cwd=MODULE, env=environment, stderr=log) as process:
+        status = _wait_with_progress(process)
     if status:
         last_lines = "\n".join(_LOG.read_text(encoding="utf-8").splitlines()[-5:])
         raise PrerequisiteError(f"Go cannot build flannel and kube-router. {_LOG} ends with:\n{last_lines}")

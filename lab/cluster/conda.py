@@ -108,10 +108,6 @@ class Channel:
 
         return made_once(self._folder(package, version), fill)
 
-    def files(self, package: str, version: str) -> Path:
-        """Return a directory with all files of the package; raises like programs()."""
-        return made_once(self._folder(package, version), lambda folder: self._fetch(package, version, folder))
-
     def _folder(self, package: str, version: str) -> Path:
         pin = self.pinned(package, version)
         return self.cache / f"{package}-{version}-{pin.sha256[:12] if pin else self.subdir}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from lab.cluster import binaries, cni_build, images
+from lab.cluster import binaries, cilium, cni_build, images
 from lab.network.topology import Cni
 
 
@@ -28,4 +28,7 @@ def for_cni(cni: Cni) -> None:
     """Download and build what a cluster with this Pod network needs besides."""
     if cni is not Cni.BRIDGE:
         binaries.coredns()
+    if cni.is_cilium:
+        cilium.programs()
+    elif cni is not Cni.BRIDGE:
         cni_build.programs()

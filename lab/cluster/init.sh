@@ -13,12 +13,13 @@ mkdir run/disk run/bin run/logs run/cgroup run/pids run/stopped run/sysctl
 mount -n --bind . run/disk
 mount -n --bind "$2" run/bin
 mount -n --bind "$3" run/logs
-[ ! -e services/kubelet ] || mount -n --rbind /sys/fs/cgroup run/cgroup
+has_kubelet() { [ -e services/kubelet ] || [ -e services/k3s ]; }
+! has_kubelet || mount -n --rbind /sys/fs/cgroup run/cgroup
 mount -n --move run /run
 cd /run/disk
 mount -t sysfs sysfs /sys
 
-if [ -e services/kubelet ]; then
+if has_kubelet; then
     mount --bind lib /var/lib
     mount --bind log /var/log
     mount --move /run/cgroup /sys/fs/cgroup
@@ -27,6 +28,7 @@ if [ -e services/kubelet ]; then
         cat "/proc/sys/$sysctl" > "/run/sysctl/${sysctl##*/}"
         mount --bind "/run/sysctl/${sysctl##*/}" "/proc/sys/$sysctl"
     done
+    [ ! -e boot.sh ] || . ./boot.sh
     mount --make-rshared /
 fi
 [ ! -e gateway ] || ip route replace default via "$(cat gateway)"
@@ -39,6 +41,7 @@ for script in services/*; do
             PATH=/run/bin:$PATH sh "$script" >> "/run/logs/$name-$service.log" 2>&1 &
             echo $! > "/run/pids/$service"
             wait $!
+            echo $? >> "$service.exits"  # For start_failures.py.
             rm "/run/pids/$service"
         fi
         sleep 1

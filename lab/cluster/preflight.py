@@ -30,8 +30,18 @@ _PROBES: Final = {
     "access to /dev/kmsg": ": < /dev/kmsg",
 }
 _IPSET_PROBE: Final = {"ipset, for kube-router; apt-get install ipset": "ipset create probe hash:ip"}
-_VXLAN_PROBE: Final = {"the kernel module vxlan, for flannel": "ip link add probe type vxlan id 1 dstport 8472"}
-_CNI_PROBES: Final = {Cni.BRIDGE: {}, Cni.FLANNEL: _IPSET_PROBE | _VXLAN_PROBE, Cni.KUBE_ROUTER: _IPSET_PROBE}
+_VXLAN_PROBE: Final = {"the kernel module vxlan": "ip link add probe type vxlan id 1 dstport 8472"}
+_CILIUM_PROBES: Final = _VXLAN_PROBE | {
+    "the BPF file system, for Cilium": "mkdir bpf; mount -n -t bpf bpf bpf",
+    "cgroup v2, alone or beside v1, for Cilium": f"ls {cgroups.unified()}/cgroup.controllers",
+}
+_CNI_PROBES: Final = {
+    Cni.BRIDGE: {},
+    Cni.FLANNEL: _IPSET_PROBE | _VXLAN_PROBE,
+    Cni.KUBE_ROUTER: _IPSET_PROBE,
+    Cni.CILIUM: _CILIUM_PROBES,
+    Cni.CILIUM_BESIDE_KUBE_PROXY: _CILIUM_PROBES,
+}
 
 
 def check(paths: Paths, cni: Cni = Cni.BRIDGE) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from lab.cluster import binaries, ipvs_addresses
 from lab.cluster.host import Host
+from lab.cluster.start_failures import ServiceWatch, watched
 from lab.network import netns
 from lab.network.namespaces import can_connect
 from lab.network.topology import CONTROL_PLANE, IMITATED_MODES, KUBERNETES_SERVICE, Topology
@@ -91,7 +92,7 @@ class ProcessNodes:
         async with asyncio.TaskGroup() as group:
             tasks = [supervise(group, name, part) for name, part in parts.items()]
             try:
-                await self._until_usable()
+                await watched(self._until_usable(), ServiceWatch(self._paths).check)
                 yield
             finally:
                 for node in self.by_name.values():

@@ -13,7 +13,7 @@ from lab.cluster.conda import PLATFORMS, DownloadError
 
 WANTED = [
     (package, version)
-    for package in PACKAGES | OTHER_VERSIONS
+    for package in PACKAGES
     for version in ((OTHER_VERSIONS[package],) if package in OTHER_VERSIONS else (KUBERNETES, OLDEST_KUBERNETES))
 ]
 WANTED.append(("kubernetes-helm", OLDEST_HELM))

@@ -7,22 +7,18 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.clients.kubectl import MANIFESTS, Kubectl
+from lab.clients.kubectl import MANIFESTS
 from lab.cluster import launch
+from lab.cluster.start_failures import DaemonWatch, watched
 from lab.harness.stage import Stage
 from lab.paths import LAB_COMMAND, REPO_ROOT, LabError, Paths
 from lab.supervision import lifecycle
 from lab.supervision.cleanup import leftovers
 from lab.waiting import until
 from metallb_py.kube.errors import KubeError
-
-CRASH_LOOP_RESTARTS = 2
-"""One restart is no crash: the demos cut a node's power."""
-LAST_LINES = 15
 
 
 class StepError(LabError):
@@ -76,8 +72,6 @@ def run(paths: Paths, demo: Demo, *, keep: bool) -> int:
             lifecycle.down(paths)
             _show_nothing_left(paths, reporter)
     except (LabError, KubeError, TimeoutError, OSError, KeyboardInterrupt) as error:
-        with suppress(LabError, OSError, KeyboardInterrupt):  # The API server may be what failed.
-            _show_crashes(paths)
         print(f"\n{demo.name}: failed in step {reporter.step}: {_message(error)}\nlogs: {paths.logs}", file=sys.stderr)
         if keep:
             print(f"The lab is still running. Stop it with: {LAB_COMMAND} down", file=sys.stderr)
@@ -95,21 +89,7 @@ async def _run_steps(paths: Paths, demo: Demo, reporter: Reporter, *, keep: bool
         for machine in stage.topology.machines:
             reporter.print(f"{machine.name:8} {machine.ip!s:16} {machine.mac}   namespace {stage.topology.netns(machine.name)}")
         reporter.print(f"API server {stage.kube.server}, kubeconfig {_short(paths.kubeconfig)}")
-        return await demo.run(stage, reporter, keep)
-
-
-def _show_crashes(paths: Paths) -> None:
-    """Print the last lines of each container that keeps crashing, because a step only sees that something is missing."""
-    for pod in Kubectl(paths).items("/api/v1/pods"):
-        namespace = pod["metadata"]["namespace"]
-        name = pod["metadata"]["name"]
-        for container in pod["status"].get("containerStatuses", ()):
-            if container["restartCount"] < CRASH_LOOP_RESTARTS:
-                continue
-            print(f"\nContainer {container['name']} of Pod {namespace}/{name} keeps crashing. Its last lines:", file=sys.stderr)
-            log = paths.logs / f"{namespace}_{name}_{container['name']}.log"
-            for line in log.read_text(encoding="utf-8", errors="replace").splitlines()[-LAST_LINES:]:
-                print(f"    {line}", file=sys.stderr)
+        return await watched(demo.run(stage, reporter, keep), DaemonWatch(paths).check)
 
 
 def _message(error: BaseException) -> str:

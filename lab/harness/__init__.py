@@ -1,4 +1,4 @@
-"""The harness with which scenarios, chaos runs, demos, benchmarks and end-to-end tests play events on real programs.
+"""The harness with which scenarios, demos, benchmarks and end-to-end tests play events on real programs.
 
 It measures, and judges nothing: each user has its own oracle.
 

@@ -62,6 +62,8 @@ DRAIN_AFTER_S: Final = 2.0
 HALT_S: Final = 3.0
 """How long a host still answers after `poweroff` has stopped its containers, unless the caller says."""
 STARVED_BEFORE_S: Final = 5.0
+K3S_EXITS_S: Final = 4.0
+"""How long a k3s server typically runs on after SIGTERM. It took from 3 to 9 s."""
 K3S_PARTS: Final = ("kubelet", "kube-proxy", "containerd")
 """The programs that end with the service of k3s. A lab without containers has only kube-proxy."""
 MEMBERLIST_PORT: Final = 7946
@@ -271,19 +273,26 @@ def reboot(lab: Cluster, node: str, *, gracefully: bool = False, kube_proxy_late
 
 @contextmanager
 def power_off(
-    lab: Cluster, node: str, *, halt_s: float | None = None, kube_proxy_late_s: float = 0, embedded_s: float = 0
+    lab: Cluster,
+    node: str,
+    *,
+    halt_s: float | None = None,
+    kube_proxy_late_s: float = 0,
+    embedded_s: float = 0,
+    killed: bool = False,
 ) -> Iterator[float]:
     """An ordinary `poweroff`: the kubelet, kube-proxy and the containers stop together, and nobody tells Kubernetes.
 
     The host answers for `halt_s` more. With systemd that is from 2 s, to 90 s if a unit ignores SIGTERM.
-    On a k3s server, kube-proxy is part of a process that exits up to 2 s late, so it first answers for `embedded_s`.
+    On a k3s server, kube-proxy is part of a process that exits 3 to 9 s late, so it first answers for `embedded_s`.
+    If the containers are `killed`, as by k3s-killall.sh, they get SIGKILL instead of SIGTERM.
     """
     with _downtime(lab, node, kube_proxy_late_s) as outage:
         with overlap.frozen(lab, node):
             services = lab.hosts[node].services()
             pids = [pid for pod in lab.pods() if pod["node"] == node for pid in pod["pids"].values()]
             for pid in pids:
-                send(pid, signal.SIGTERM)
+                send(pid, signal.SIGKILL if killed else signal.SIGTERM)
             embedded = services.pop("kube-proxy", None) if embedded_s else None
             for pid in services.values():
                 send(pid, signal.SIGKILL)

@@ -114,8 +114,9 @@ def _exemptions(topology: Topology, node: Node) -> Iterator[str]:
         # A separate control plane reaches Pods by static routes.
         yield f"{family} saddr {own_pods} {family} daddr {control_plane_ip} accept"
         # After a boot, flannel's tunnel is up before the Pods' bridge, so the node routes their packets on to its gateway.
-        # Pings are not exempt, because speakers send those.
-        yield f"{family} saddr {all_pods} {family} daddr {own_pods} meta l4proto {{ tcp, udp }} drop"
+        # So it does with what the API server repeats to a webhook's Pod. Pings are not exempt, because speakers send those.
+        clients = _set([all_pods, control_plane_ip])
+        yield f"{family} saddr {clients} {family} daddr {own_pods} meta l4proto {{ tcp, udp }} drop"
 
 
 def _offences(node: Node, pools: Collection[Network]) -> list[str]:

@@ -13,6 +13,7 @@ from config.crd import WEBHOOK_SERVICE
 from lab.clients.kubeconfig import admin_credentials
 from lab.clients.kubectl import MANIFESTS, CommandError, basic_documents, custom_resource
 from lab.cluster.handle import SYSTEM, WEB_IMAGE, Cluster
+from lab.cluster.start_failures import DaemonWatch, watched
 from lab.harness.client import Client
 from lab.harness.routers import Routers
 from lab.harness.site import load_balancer
@@ -77,11 +78,13 @@ class Stage(Cluster):
 
     async def until_configurable(self) -> None:
         """Wait until the API server can reach the controller's webhooks."""
-        await until(lambda: configurable(self.kube), "the controller to be ready")
+        is_ready = until(lambda: configurable(self.kube), "the controller to be ready")
+        await watched(is_ready, DaemonWatch(self.paths, SYSTEM).check)
 
     async def until_rolled_out(self, namespace: str) -> None:
         """Wait until the workloads of a namespace are rolled out, and their Pods are running and Ready."""
-        await until(lambda: self.rolled_out(namespace), f"the Pods in {namespace}", retry=CommandError)
+        is_rolled_out = until(lambda: self.rolled_out(namespace), f"the Pods in {namespace}", retry=CommandError)
+        await watched(is_rolled_out, DaemonWatch(self.paths, namespace).check)
 
     async def until_speakers_ready(self) -> None:
         """Wait until the speakers of all nodes and the controller are ready."""

@@ -30,7 +30,7 @@ from typing import Any, Final
 import msgspec
 
 from lab.observation.frames import Arp
-from metallb_py.bootstrap.fast_imports import importing
+from metallb_py.bootstrap.lazy_imports import lazy_libraries
 
 EVERY_S: Final = 0.01
 LIMIT_S: Final = 0.25
@@ -377,7 +377,7 @@ async def _watch_arp() -> None:
 
 
 async def _watch_neighbours() -> None:
-    with importing():  # Tests of the pure part need no netlink.
+    with lazy_libraries():  # Tests of the pure part need no netlink.
         from pyroute2.iproute.linux import AsyncIPRoute  # noqa: PLC0415
         from pyroute2.netlink.rtnl import RTMGRP_NEIGH  # noqa: PLC0415
 

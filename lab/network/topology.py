@@ -78,6 +78,14 @@ class Cni(StrEnum):
     """flannel with VXLAN, and kube-router's NetworkPolicy controller, as in k3s."""
     KUBE_ROUTER = "kube-router"
     """kube-router alone, with BGP between the nodes, beside kube-proxy, as in k0s."""
+    CILIUM = "cilium"
+    """Cilium with VXLAN, in place of kube-proxy. See lab.cluster.cilium."""
+    CILIUM_BESIDE_KUBE_PROXY = "cilium-beside-kube-proxy"
+
+    @property
+    def is_cilium(self) -> bool:
+        """Whether it is one of the two forms of Cilium."""
+        return self in {Cni.CILIUM, Cni.CILIUM_BESIDE_KUBE_PROXY}
 
 
 class TopologyError(ValueError):

@@ -50,6 +50,8 @@ MAX_RESTART_S: Final = 1.0
 STEADY_AFTER_S: Final = 10.0
 EAGER_PROBE_S: Final = 0.2
 VOLUME_REFRESH_S: Final = 10.0
+_OUR_CODE: Final = (REPO_ROOT, Path(sys.executable), Path(sys.prefix), Path(sys.base_prefix))
+"""What containers need to run Python and our packages. Any of it may lie below a private home."""
 
 log = get_logger(__name__)
 
@@ -308,7 +310,7 @@ class Kubelet:
             user=identity.user,
             groups=identity.groups,
             hide=(self._config.paths.root,),
-            keep=(REPO_ROOT, Path(sys.prefix), Path(sys.base_prefix), state.directory, *downloads),
+            keep=(*_OUR_CODE, state.directory, *downloads),
             read_only=security.read_only_root_filesystem and command.as_written,
             booted_at=self._booted_at,
         )

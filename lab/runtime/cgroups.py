@@ -18,6 +18,13 @@ def _hierarchies() -> list[Path]:
     return sorted({file.parent.resolve() for file in _ROOT.glob("*/cgroup.procs")})
 
 
+def unified() -> Path:
+    """Return the hierarchy of v2. A host with v1 may mount it beside the others, or lack it."""
+    if (_ROOT / "cgroup.controllers").exists():
+        return _ROOT
+    return _ROOT / "unified"
+
+
 def create(name: str) -> None:
     """Create a cgroup such as `lab/n1`, and its parents.
 
@@ -41,6 +48,14 @@ def create(name: str) -> None:
 def existing(name: str) -> list[Path]:
     """Return the directories of a cgroup."""
     return [hierarchy / name for hierarchy in _hierarchies() if (hierarchy / name).is_dir()]
+
+
+def give_cpu_shares(name: str, count: int) -> None:
+    """Let a cgroup weigh as much as `count` others when the CPUs are busy."""
+    for directory in existing(name):
+        for setting, default in (("cpu.shares", 1024), ("cpu.weight", 100)):
+            if (directory / setting).exists():
+                (directory / setting).write_text(str(count * default))
 
 
 def processes(name: str) -> set[int]:

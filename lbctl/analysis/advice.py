@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from config.codes import CODES
-from config.model import IPAddress, ServiceKey
+from config.model import EXCLUDE_LABEL, IPAddress, ServiceKey
 from config.rules import DIFFERENT_PODS, RESERVED
 from config.text import join_limited
 from controller import observe
@@ -17,7 +17,7 @@ from controller.decide.plan import Planner
 from lbctl.analysis.bgp import bgp_reason
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import interfaces
-from lbctl.analysis.planners.prediction import compiled, planner_of
+from lbctl.analysis.planners.prediction import compiled, excluded_nodes, planner_of
 from lbctl.analysis.services import api_server_ips, endpoints, reachability
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Facts
@@ -41,11 +41,21 @@ def fitted(finding: Finding, facts: Facts, service: Service | None = None) -> Fi
         return replace(finding, advice=_KEEP_API_SERVERS_IP)
     if finding.code in _UNEQUAL_SPEAKERS and facts.runs_metallb:
         return replace(finding, advice=_FINISH_MIGRATION)
+    if finding.code == "LB034":
+        finding = all_excluded(facts) or finding
     text = finding.advice
     if not text and service is not None:
         text = _advice(finding.code, service, facts)
     text = text or finding.remedy
     return replace(finding, advice=text.replace("-n metallb-system", shell_text("-n {}", facts.lb_namespace)))
+
+
+def all_excluded(facts: Facts) -> Finding | None:
+    """Return a finding if a label excludes every node. It replaces those about single nodes."""
+    excluded = excluded_nodes(facts)
+    if excluded and len(excluded) == len(facts.nodes or ()):
+        return Finding("LB065", f"all {len(excluded)} nodes have the label {EXCLUDE_LABEL}")
+    return None
 
 
 def _advice(code: str, service: Service, facts: Facts) -> str:
@@ -69,7 +79,7 @@ def _advice(code: str, service: Service, facts: Facts) -> str:
             return (
                 f"No BGPAdvertisement selects this Service, so BGPPeer {peers} gets no route to it. Create one for its pool, "
                 "and take the pool out of the L2Advertisements. "
-                "For layer 2, request another IP or route this one to the nodes' link."
+                "For layer 2, request another IP, or route this one to the nodes' link and connect from a client."
             )
         case "LB010" if request and spec.ip_families:
             return (

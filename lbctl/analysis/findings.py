@@ -49,6 +49,10 @@ class Finding:
         """Return whether it can be the cause of a symptom."""
         return bool(CODES[self.code].explains & symptom)
 
+    def is_refuted(self, ruled_out: Symptom) -> bool:
+        """Return whether an observation has ruled out every symptom that it would cause."""
+        return self.explains(ruled_out) and not self.explains(~ruled_out)
+
     def on(self, node: str) -> Finding:
         """Return the finding, limited to one node."""
         return replace(self, nodes=frozenset({node}))
@@ -63,7 +67,10 @@ class Finding:
 
     def of_service(self, service: str) -> Finding:
         """Return the finding with the name of its Service, for a list that covers several."""
-        return replace(self, text=f"{service}: {self.text}", cause=self.cause or self.text, service=service)
+        cause = self.text
+        for ip in sorted(self.ips, key=str, reverse=True):  # Services that differ only in their IPs have one cause.
+            cause = cause.replace(str(ip), f"IPv{ip.version}")
+        return replace(self, text=f"{service}: {self.text}", cause=self.cause or cause, service=service)
 
     def as_data(self) -> Mapping[str, str]:
         """Return the finding for JSON and YAML output."""

@@ -83,11 +83,11 @@ def explanations(facts: Facts) -> list[Explanation]:
 
 
 def _excused(explanation: Explanation, facts: Facts) -> Explanation:
-    """Make it a warning if a Service only waits for the speaker that a rollout starts on its elected node."""
-    if explanation.announced or explanation.reason not in _WAITS_OF_A_NEW_SPEAKER:
-        return explanation
+    """Make it a warning if a Service only waits: for conflict detection, or for a rollout to start its elected speaker."""
     elected = {election.winner for election in facts.elections(explanation.service).values()}
-    if elected.isdisjoint(causes.in_rollout(facts)):
+    waits_for_rollout = explanation.reason in _WAITS_OF_A_NEW_SPEAKER and not elected.isdisjoint(causes.in_rollout(facts))
+    only_waits = waits_for_rollout or explanation.reason == Reason.ASKING_FIRST
+    if explanation.announced or not only_waits:
         return explanation
     waits = [finding for finding in explanation.findings if finding.text == explanation.detail]
     others = tuple(finding for finding in explanation.findings if finding not in waits)
@@ -95,7 +95,7 @@ def _excused(explanation: Explanation, facts: Facts) -> Explanation:
 
 
 def _served_services(facts: Facts) -> list[str]:
-    """Return the keys of the LoadBalancer Services of this installation's class."""
+    """Return the keys of the LoadBalancer Services of this installation's class, without deleted ones."""
     # If the Services could not be listed, the daemons' /status may still name them all.
     known_only_from_daemons = facts.services is None and facts.has_all_services
     if known_only_from_daemons:
@@ -106,7 +106,8 @@ def _served_services(facts: Facts) -> list[str]:
         return sorted(reported)
 
     own_class = lb_class(facts)
-    load_balancers = [service for service in facts.visible_services if service.spec.type == "LoadBalancer"]
+    existing = [service for service in facts.visible_services if not service.metadata.deletion_timestamp]
+    load_balancers = [service for service in existing if service.spec.type == "LoadBalancer"]
     return [service.key for service in load_balancers if serves(own_class, service.spec.load_balancer_class)]
 
 

@@ -30,21 +30,6 @@ def merged_by_severity(
     return by_severity(merged(ranked))
 
 
-def restated(findings: Sequence[Finding], beside: Iterable[Finding] = ()) -> tuple[Finding, ...]:
-    """Replace "this node is excluded" (LB034) by "all nodes are" (LB065), if the latter is in `findings` or in `beside`."""
-    all_excluded = next((finding for finding in (*findings, *beside) if finding.code == "LB065"), None)
-    if all_excluded is None:
-        return tuple(findings)
-    advice = f"{all_excluded.remedy} Or run `lbctl maintenance stop NODE`, or start speakers with --ignore-exclude-lb."
-    results = []
-    for finding in findings:
-        if finding.code in {"LB034", "LB065"}:
-            results.append(replace(all_excluded, advice=advice, service=finding.service))
-        else:
-            results.append(finding)
-    return tuple(results)
-
-
 def _as_one(repeats: Sequence[Finding]) -> Finding:
     """Return the first finding, with the places and Services of the others in its message."""
     first = repeats[0]

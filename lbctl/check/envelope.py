@@ -12,7 +12,7 @@ from config.crd import structural
 from config.kinds import GROUP, KINDS
 from config.problem import Finding, Severity
 from config.selectors import check_labels
-from config.suggestions import did_you_mean
+from config.suggestions import did_you_mean, nearest
 from config.text import NAME_MAX, quoted
 from lbctl.documents.trees import without_nulls
 
@@ -46,11 +46,11 @@ def is_ours(document: Mapping[str, Any]) -> bool:
 
 
 def _is_misspelt_group(group: str) -> bool:
-    return group in {"", "metallb.universe.tf"} or bool(did_you_mean(group, [GROUP]))
+    return group in {"", "metallb.universe.tf"} or bool(nearest(group, [GROUP]))
 
 
-def problems(document: Mapping[str, Any], namespace: str) -> Iterator[Finding]:
-    """Yield the problems of a resource outside its spec."""
+def problems(document: Mapping[str, Any], namespace: str, *, is_given: bool) -> Iterator[Finding]:
+    """Yield the problems of a resource outside its spec. `is_given` says that the user has named the daemons' namespace."""
     group, _, version = str(document["apiVersion"]).rpartition("/")
     kind = KINDS.get(str(document["kind"]))
     if kind is None:
@@ -69,7 +69,7 @@ def problems(document: Mapping[str, Any], namespace: str) -> Iterator[Finding]:
             yield Finding(str(name), "misplaced", f"{name} is outside spec", "indent it under spec")
         elif name not in schema:
             yield unknown_field(str(name), str(name), schema)
-    yield from _metadata(document.get("metadata"), namespace)
+    yield from _metadata(document.get("metadata"), namespace, is_given=is_given)
 
 
 def _unknown_kind(name: str) -> Finding:
@@ -81,7 +81,7 @@ def _unknown_kind(name: str) -> Finding:
     return Finding("kind", "unknown-kind", f"{GROUP} has no kind {quoted(name)}", remedy)
 
 
-def _metadata(metadata: object, namespace: str) -> Iterator[Finding]:
+def _metadata(metadata: object, namespace: str, *, is_given: bool) -> Iterator[Finding]:
     if not isinstance(metadata, Mapping):
         return  # The rules for names report it.
     for name, value in metadata.items():
@@ -99,10 +99,13 @@ def _metadata(metadata: object, namespace: str) -> Iterator[Finding]:
     if isinstance(labels, Mapping):
         yield from check_labels({key: value for key, value in labels.items() if isinstance(value, str)}, "metadata.labels")
     where = metadata.get("namespace") or ""
-    if where != namespace:
+    is_defaulted = is_given and not where  # As by `kubectl apply -n`, Argo CD or Flux.
+    if where != namespace and not is_defaulted:
         actual = f"is in {quoted(str(where))}" if where else "has no namespace"
         message = f"{GROUP} resources are read only from namespace {namespace}, and this one {actual}"
-        remedy = f"set namespace: {namespace}, or pass metallb-py's namespace with --namespace"
+        remedy = f"set namespace: {namespace}"
+        if not is_given:
+            remedy += ", or pass metallb-py's namespace with --namespace"
         yield Finding("metadata.namespace", "namespace", message, remedy, severity=Severity.WARNING)
 
 

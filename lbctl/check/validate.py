@@ -36,12 +36,10 @@ def check(
     `namespace` is where the daemons run: by default that of the Helm `releases`, or else metallb-system.
     `texts` has the name and content of each file.
     """
-    detected = namespaces(releases) or [DEFAULT_NAMESPACE]
-    watched = [namespace] if namespace else detected
     resources = [reference(document.value) for document in documents if is_configuration(document.value)]
     units = list(compile_units(documents, ReferencePolicy.WARN))
     problems = [
-        *_of_each_document(documents, resources, watched, releases),
+        *_of_each_document(documents, resources, namespace, releases),
         *_of_units(documents, units, resources),
         *requests.problems(documents, units, releases),
         *misplaced.problems(documents),
@@ -61,15 +59,20 @@ def check(
 
 
 def _of_each_document(
-    documents: Sequence[Document], resources: Sequence[ObjectRef], watched: Sequence[str], releases: Sequence[Release]
+    documents: Sequence[Document], resources: Sequence[ObjectRef], namespace: str | None, releases: Sequence[Release]
 ) -> Iterator[tuple[Document, Problem]]:
     """Yield the problems that a document has by itself. A release's values are not expected to be a Kubernetes object."""
+    detected = namespaces(releases) or [DEFAULT_NAMESPACE]
     with_bgp = any(resource.kind == "BGPAdvertisement" for resource in resources)
     values_files = {file for release in releases for file in (*release.files, real(release.source.file))}
     for document in documents:
         ref = reference(document.value)
-        holds_values = not ref.kind and real(document.file) in values_files
-        for finding in _document_findings(document, watched, alone=not resources, with_bgp=with_bgp):
+        beside_values = real(document.file) in values_files
+        holds_values = beside_values and not ref.kind
+        chart_sets_namespace = beside_values and not document.lines and not ref.namespace
+        for finding in _document_findings(document, namespace, detected, alone=not resources, with_bgp=with_bgp):
+            if chart_sets_namespace and finding.code == "namespace":
+                continue
             if not holds_values or finding.code == foreign.FOREIGN:
                 problem = Problem.of(ref, finding)
                 yield document, not_checked.instead_of(problem, finding.message) if finding is foreign.OTHER_VALUES else problem
@@ -88,7 +91,9 @@ def _of_units(
                 yield document, Problem.of(reference(document.value), finding)
 
 
-def _document_findings(document: Document, watched: Sequence[str], *, alone: bool, with_bgp: bool) -> Iterator[Finding]:
+def _document_findings(
+    document: Document, given: str | None, detected: Sequence[str], *, alone: bool, with_bgp: bool
+) -> Iterator[Finding]:
     """Yield the findings that need no other document."""
     value = document.value
     if not isinstance(value, Mapping):
@@ -98,8 +103,8 @@ def _document_findings(document: Document, watched: Sequence[str], *, alone: boo
     ref = reference(value)
     is_object = value.get("kind") and value.get("apiVersion")
     if is_object and envelope.is_ours(value) and ref.kind != "AddressPool":
-        namespace = ref.namespace if ref.namespace in watched else watched[0]
-        yield from envelope.problems(value, namespace)
+        namespace = ref.namespace if ref.namespace in detected else detected[0]
+        yield from envelope.problems(value, given or namespace, is_given=bool(given))
         yield from known_annotations.unknown(ref.kind, metadata_map(value, "annotations"))
         if secret := at(value, "spec.passwordSecret.name", ""):
             message = f"Secret {secret}: lbctl reads no Secrets from files"

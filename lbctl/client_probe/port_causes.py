@@ -19,7 +19,7 @@ from lbctl.output.shell import pasteable
 
 
 def find(number: int, seen: Observation, target: Target) -> list[Finding]:
-    """Return the causes. A failure that the cluster reports settles the matter, while a warning is only a candidate."""
+    """Return the causes for a TCP port."""
     outcomes = set(seen.ports[number])
     port = target.ports.get(number, Port())
     if outcomes == {Outcome.ACCEPTED}:
@@ -29,11 +29,17 @@ def find(number: int, seen: Observation, target: Target) -> list[Finding]:
     if outcomes == {Outcome.SILENT} and (excluded := _excluded(port, seen)):
         return [excluded]
     symptom = _symptom(number, seen, target)
-    known = target.causes_of(symptom, f"{number}/TCP")
+    observed = list(_from_evidence(number, seen, target))
+    guesses = () if observed else _silence(number, seen, target)
     if port.source_filter is not None and port.source_filter.explains(symptom) and Outcome.STALLED not in outcomes:
-        known.append(port.source_filter)
-    certain = [finding for finding in known if _is_certain(finding, target)]
-    return certain or [*known, *_suspects(number, seen, target), *_from_evidence(number, seen, target)]
+        observed.insert(0, port.source_filter)  # It was read from the very Pods of this port.
+    return _ranked(observed, [*target.causes_of(symptom, f"{number}/TCP"), *_suspects(number, seen, target), *guesses], target)
+
+
+def _ranked(observed: Sequence[Finding], candidates: Sequence[Finding], target: Target) -> list[Finding]:
+    """Put what was observed first. But a failure in the cluster, or a warning about this very port, settles the matter."""
+    certain = [finding for finding in candidates if finding in target.findings or finding.port]
+    return certain or [*observed, *candidates]
 
 
 def _suspects(number: int, seen: Observation, target: Target) -> Sequence[Finding]:
@@ -57,17 +63,15 @@ def find_udp(number: int, seen: Observation, target: Target) -> list[Finding]:
         return [excluded] if excluded else []
     error = datagrams.icmp_error
     as_tcp = replace(seen, ports={number: datagrams.outcomes}, icmp_errors={number: error} if error else {})
-    known = target.causes_of(_symptom(number, as_tcp, target), f"{number}/UDP")
-    if certain := [finding for finding in known if _is_certain(finding, target)]:
-        return certain
     from_the_ip = error is None or error.sender == str(seen.address)
     if Outcome.REFUSED in datagrams.outcomes and from_the_ip:
         where = " on some endpoints" if answered else ""
-        text = f"port {number}/UDP is closed{where}: datagrams get ICMP port unreachable"
-        return [*known, Finding("LB072", text, port.advice)]
-    if error is not None:
-        return [*known, _icmp_cause(number, error, as_tcp, target)]
-    return [*known, _no_route(f"a router or firewall reports port {number}/UDP of {seen.address} as unreachable", target)]
+        observed = Finding("LB072", f"port {number}/UDP is closed{where}: datagrams get ICMP port unreachable", port.advice)
+    elif error is not None:
+        observed = _icmp_cause(number, error, as_tcp, target)
+    else:
+        observed = _no_route(f"a router or firewall reports port {number}/UDP of {seen.address} as unreachable", target)
+    return _ranked([observed], target.causes_of(_symptom(number, as_tcp, target), f"{number}/UDP"), target)
 
 
 def _not_a_port(number: int, protocol: str, target: Target) -> Finding:
@@ -85,21 +89,31 @@ def _excluded(port: Port, seen: Observation) -> Finding | None:
     return Finding("LB103", f"{seen.route.source} is not in spec.loadBalancerSourceRanges ({ranges})")
 
 
-def _is_certain(finding: Finding, target: Target) -> bool:
-    """Return whether the cluster reports a failure, or a warning about this very port."""
-    return finding in target.findings or bool(finding.port)
-
-
 def _symptom(number: int, seen: Observation, target: Target) -> Symptom:
+    """Return what a cause must explain: the port's failure, less what the other observations rule out."""
     if Outcome.REFUSED in seen.ports[number]:
         return Symptom.REFUSED
     if Outcome.UNREACHABLE in seen.ports[number]:
         return Symptom.REFUSED if _sent_by_node(seen.icmp_errors.get(number), target) else Symptom.NO_ROUTE
-    return Symptom.TIMEOUT if seen.path is Path.ON_LINK else Symptom.TIMEOUT | Symptom.ROUTED_TIMEOUT
+    symptom = Symptom.TIMEOUT
+    if not _reaches_the_node(seen, target):
+        symptom |= Symptom.UNDELIVERED
+    if seen.route is None or seen.path is not Path.ON_LINK:
+        symptom |= Symptom.ROUTED_TIMEOUT | Symptom.OFF_SUBNET_TIMEOUT
+    elif seen.route.prefix not in target.node_subnets:
+        symptom |= Symptom.OFF_SUBNET_TIMEOUT
+    return symptom
+
+
+def _reaches_the_node(seen: Observation, target: Target) -> bool:
+    """Return whether the only node that takes this machine's packets has answered any."""
+    if seen.path is Path.ON_LINK and seen.neighbor is not None and target.owner:
+        return bool(seen.replies) or seen.neighbor.state == "REACHABLE"
+    return not target.routers and not seen.outcomes <= {Outcome.SILENT, Outcome.UNREACHABLE}
 
 
 def _from_evidence(number: int, seen: Observation, target: Target) -> Iterator[Finding]:
-    """Yield the causes that the cluster cannot see."""
+    """Yield what the answers to the connections show. Mere silence shows nothing."""
     outcomes = seen.ports[number]
     failed = [outcome for outcome in outcomes if outcome is not Outcome.ACCEPTED]
     error = seen.icmp_errors.get(number)
@@ -123,8 +137,6 @@ def _from_evidence(number: int, seen: Observation, target: Target) -> Iterator[F
         yield Finding("LB102", f"port {number} seems to be filtered: it cannot be reached, while another port can", advice)
     elif Outcome.UNREACHABLE in failed:
         yield _no_route(f"a router or firewall reports port {number} of {seen.address} as unreachable", target)
-    else:
-        yield from _silence(number, seen, target)
 
 
 def _sent_by_node(error: IcmpError | None, target: Target) -> bool:

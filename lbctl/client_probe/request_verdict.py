@@ -2,29 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from http.client import responses
 from typing import Final
 
-from config.text import quoted
+from config.codes import Symptom
 from lbctl.analysis.explain.hops import State
 from lbctl.analysis.findings import Finding, by_severity
+from lbctl.analysis.requests.controller_settings import SETTINGS
 from lbctl.analysis.requests.example import WILDCARD_LABEL
 from lbctl.analysis.requests.path import RequestPath, Stage
 from lbctl.analysis.requests.results import some
 from lbctl.client_probe.request import Exchange, Phase
 from lbctl.client_probe.verdict import Verdict
-from lbctl.routes.model import Ingress, Survey
+from lbctl.routes.model import Survey
 from lbctl.routes.url import Url, ip_of
 
-_STATUS_ONLY: Final = frozenset({"LB201", "LB202"})
+# config/codes.py explains these.
+_NO_CONTROLLER: Final = "LB200"
+_NO_ADDRESS: Final = "LB201"
+_WRONG_ADDRESS: Final = "LB202"
+_NO_RULE: Final = "LB203"
+_NO_BACKEND: Final = "LB204"
+_NOT_ACCEPTED: Final = "LB205"
+_BAD_CERTIFICATE: Final = "LB207"
+_NAME_LEADS_ELSEWHERE: Final = "LB208"
+_POLICY_EXCLUDES: Final = "LB209"
+_REQUEST_FAILS: Final = "LB210"
+_SERVICE_LACKS_PORT: Final = "LB211"
+_EXPECTS_PROXY_HEADER: Final = "LB218"
+
+_RULED_OUT: Final = Symptom.NO_CONNECTION | Symptom.OFF_SUBNET_TIMEOUT
+"""By this machine's connection."""
+_STATUS_ONLY: Final = frozenset({_NO_ADDRESS, _WRONG_ADDRESS})
 """Findings about the published address, which say nothing about a request that has reached the controller."""
 _WARNINGS_THAT_EXPLAIN: Final = {
-    404: {"LB200", "LB203", "LB204", "LB205"},
-    502: {"LB209"},
-    503: {"LB204", "LB209"},
-    504: {"LB209"},
+    404: {_NO_CONTROLLER, _NO_RULE, _NO_BACKEND, _NOT_ACCEPTED},
+    502: {_POLICY_EXCLUDES},
+    503: {_NO_BACKEND, _POLICY_EXCLUDES},
+    504: {_POLICY_EXCLUDES},
 }
 _PROXY_SENT: Final = "a proxy before the controller sends a PROXY header that the controller does not expect"
 _BACKEND_TLS: Final = "the controller and the backend disagree about HTTPS, or the backend's certificate is not trusted"
@@ -52,7 +69,7 @@ def outcome(exchange: Exchange) -> str:
 
 def unconnected(url: Url, survey: Survey, path: RequestPath, network: Verdict) -> Verdict:
     """Return the verdict of a request without a connection. `network` is that of its IP and port."""
-    misdirected = [finding for finding in path.findings if finding.code in {"LB208", "LB211"}]
+    misdirected = [finding for finding in path.findings if finding.code in {_NAME_LEADS_ELSEWHERE, _SERVICE_LACKS_PORT}]
     if not any(controller.addresses for controller in path.controllers) and survey.entries:
         misdirected += [finding for finding in path.findings if finding.code in _STATUS_ONLY]
     findings = tuple(misdirected) or network.findings
@@ -74,15 +91,15 @@ def judge(
         causes += network.findings
         causes += [replace(warning, advisory=True) for warning in network.warnings]
     causes += _known_causes(exchange, survey, path)
-    if exchange.needs_proxy_header and not any(cause.code == "LB218" for cause in causes):
-        causes.append(Finding("LB218", "the server answers only after a header of the PROXY protocol"))
+    if exchange.needs_proxy_header and not any(cause.code == _EXPECTS_PROXY_HEADER for cause in causes):
+        causes.append(Finding(_EXPECTS_PROXY_HEADER, "the server answers only after a header of the PROXY protocol"))
     unexplained = None
     if all(cause.advisory for cause in causes):
         unexplained = _unexplained(url, exchange, survey, path)
     causes += _certificate(exchange, path)
     if not survey.resolved and not url.host.startswith(f"{WILDCARD_LABEL}."):
         advice = f"Point it at {exchange.address}, in DNS or in the hosts file."
-        causes.append(Finding("LB208", f"{url.host} does not resolve on this machine", advice, advisory=made_up))
+        causes.append(Finding(_NAME_LEADS_ELSEWHERE, f"{url.host} does not resolve on this machine", advice, advisory=made_up))
     findings, warnings = by_severity([unexplained, *causes] if unexplained else causes)
     bypasses_name = bool(survey.resolved) and exchange.address not in survey.resolved
     subject = f"{url}, sent to {exchange.address} instead of {some(survey.resolved)}," if bypasses_name else str(url)
@@ -116,16 +133,18 @@ def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iter
         return
     for section in path.sections:
         for finding in section.findings:
-            if finding.code == "LB207":
+            if section.stage is Stage.CONNECTION and finding.advisory and finding.is_refuted(_RULED_OUT):
+                continue
+            if finding.code == _BAD_CERTIFICATE:
                 continue  # _certificate() judges certificates, from the real handshake.
-            if finding.code == "LB218":  # The server expects the PROXY protocol.
+            if finding.code == _EXPECTS_PROXY_HEADER:
                 if symptom not in {0, 400}:
                     continue  # The controller has understood the request, so a proxy has added the header.
                 is_cause = exchange.needs_proxy_header or not finding.advisory
-            elif finding.code == "LB208":  # The name leads elsewhere.
+            elif finding.code == _NAME_LEADS_ELSEWHERE:
                 is_cause = has_failed(exchange) if exchange.address in survey.resolved else not finding.advisory
             elif succeeded or exchange.phase is Phase.TLS or section.stage is Stage.CONNECTION or finding.code in _STATUS_ONLY:
-                is_cause = exchange.phase is Phase.TLS and finding.code == "LB205"  # The Gateway or route is not accepted.
+                is_cause = exchange.phase is Phase.TLS and finding.code == _NOT_ACCEPTED
             else:
                 is_cause = not finding.advisory or finding.code in _WARNINGS_THAT_EXPLAIN.get(symptom, ())
             yield replace(finding, advisory=not is_cause)
@@ -133,14 +152,14 @@ def _known_causes(exchange: Exchange, survey: Survey, path: RequestPath) -> Iter
 
 def _certificate(exchange: Exchange, path: RequestPath) -> Iterator[Finding]:
     problem = exchange.certificate_problem
-    missing_secrets = [replace(finding, advisory=False) for finding in path.findings if finding.code == "LB207"]
+    missing_secrets = [replace(finding, advisory=False) for finding in path.findings if finding.code == _BAD_CERTIFICATE]
     if exchange.only_untrusted:
         advice = "For a private CA, name its certificate in SSL_CERT_FILE. Otherwise put the whole chain into the Secret."
-        yield Finding("LB207", f"this machine does not trust the certificate: {problem}", advice, advisory=True)
+        yield Finding(_BAD_CERTIFICATE, f"this machine does not trust the certificate: {problem}", advice, advisory=True)
     elif missing_secrets and (problem or exchange.phase is Phase.TLS):
         yield from missing_secrets
     elif problem:
-        yield Finding("LB207", f"clients reject the certificate: {problem}")
+        yield Finding(_BAD_CERTIFICATE, f"clients reject the certificate: {problem}")
 
 
 def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath) -> Finding | None:
@@ -148,7 +167,7 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
     loops = exchange.headers.get("location") in {str(url), url.target} and "set-cookie" not in exchange.headers
     if loops and 300 <= _symptom(exchange) < 400:
         advice = "Usually something behind the end of TLS redirects to HTTPS. Turn that off, or let it trust X-Forwarded-Proto."
-        return Finding("LB210", "the URL redirects to itself", advice)
+        return Finding(_REQUEST_FAILS, "the URL redirects to itself", advice)
     if not has_failed(exchange):
         return None
     backends = [backend for route in survey.routes for backend in route.backends]
@@ -173,14 +192,15 @@ def _unexplained(url: Url, exchange: Exchange, survey: Survey, path: RequestPath
         text = f"the controller's IP accepts connections, but no answer comes from backend {some(backends)}"
     elif exchange.status == 404 and needs:
         guess = f"the rule did not match, because it needs its {some(needs)}"
-    sentences = [*_hints(survey, path), *_annotations(survey.entries, path)]
+    sentences = _hints(survey, path)
+    sentences += [f"{hop.text}." for hop in path.hops if hop.name == SETTINGS]
     if exchange.status == 404 and ip_of(url.host) and not survey.routes:
         guess = "the rules need a host name in the URL"
     if guess:
         sentences.append(f"Guesses: {guess}.")
     log = path.controllers[0].log if path.controllers else "the server's log"
     may_be_intended = 400 < _symptom(exchange) < 500 and exchange.status != 404
-    return Finding("LB210", text, " ".join((*sentences, f"See {log}.")), advisory=may_be_intended)
+    return Finding(_REQUEST_FAILS, text, " ".join((*sentences, f"See {log}.")), advisory=may_be_intended)
 
 
 def _backend_ports_are_open(path: RequestPath) -> bool:
@@ -191,16 +211,3 @@ def _backend_ports_are_open(path: RequestPath) -> bool:
 def _hints(survey: Survey, path: RequestPath) -> list[str]:
     """Return the hops' hints, except that for a name which does not resolve: judge() makes a finding of that."""
     return [hop.hint for hop in path.hops if hop.hint and (survey.resolved or hop.name != "name")]
-
-
-def _annotations(entries: Sequence[object], path: RequestPath) -> Iterator[str]:
-    """Yield the annotations that change how an Ingress is served, or that are meant to."""
-    for entry, controller in zip(entries, path.controllers, strict=True):
-        if not isinstance(entry, Ingress):
-            continue
-        for key, value in entry.annotations.items():
-            if key.endswith(("/router.tls", "/router.entrypoints", "/rewrite-target", "/backend-protocol", "-source-range")):
-                is_foreign = (
-                    key.startswith("nginx.") and controller.product not in {"", "nginx"} and "nginx" not in entry.wanted_class
-                )
-                yield f"The Ingress has {key}: {quoted(value)}{', which is for another controller' if is_foreign else ''}."

@@ -124,7 +124,7 @@ def target(address: IPAddress, explained: Sequence[Explanation], facts: Facts) -
     def suspects(client: IPAddress) -> list[Finding]:
         candidates = list(node_paths.to_client(client, address, entry_nodes, facts))
         for explanation in explained:
-            candidates += node_paths.suspects(explanation.service, address, entry_nodes, facts)
+            candidates += node_paths.obstacles(explanation.service, address, entry_nodes, facts)
         return candidates[:SHOWN_MAX]
 
     return Target(

@@ -7,42 +7,42 @@ import secrets
 import sys
 import threading
 import time
+from dataclasses import replace
 from typing import Final
 
 from lbctl import applications
-from lbctl.dashboard.server import REFRESH_S, DashboardServer
+from lbctl.dashboard.page import Reading
+from lbctl.dashboard.server import DashboardServer
+from lbctl.dashboard.view import view
+from lbctl.facts.collect import API_SERVER
 from lbctl.options import EXIT_OK, CommandError, add_common_flags
 from lbctl.output.formats import format_message
 from lbctl.output.terminal import progress
 
-PAUSE_FACTOR: Final = 5
-"""The pause is at least this many times as long as the last read and analysis, so a large cluster is read less often."""
+REFRESH_S: Final = 5.0
 
 
 def serve(server: DashboardServer, options: argparse.Namespace) -> None:
-    """Refresh the data until Ctrl-C."""
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    pause_s = REFRESH_S
-    analysis_s = 0.0
-    try:
-        while True:
-            time.sleep(pause_s)
-            server.wait_for_viewer()
-            started = time.monotonic()
-            try:
-                facts, running = applications.collect(options)
-            except CommandError as error:
-                server.fail(str(error))
-                pause_s = REFRESH_S
-            else:
-                read_at = time.monotonic()
-                took_s = read_at - started + analysis_s
-                pause_s = max(REFRESH_S, PAUSE_FACTOR * took_s)
-                server.show(facts, pause_s + took_s, running)
-                analysis_s = time.monotonic() - read_at
-    finally:
-        server.shutdown()
-        server.server_close()
+    """Read the cluster every REFRESH_S, while the page is open."""
+    while True:
+        server.wait_for_viewer()
+        began_at = time.monotonic()
+        cpu_before_s = time.thread_time()
+        try:
+            server.reading = read(options)
+        except CommandError as error:
+            server.reading = replace(server.reading, error=str(error))
+        took_s = time.monotonic() - began_at
+        cpu_s = time.thread_time() - cpu_before_s
+        time.sleep(max(REFRESH_S - took_s, cpu_s))  # A large cluster is read less often, but one that is slow to answer is not.
+
+
+def read(options: argparse.Namespace) -> Reading:
+    """Read and analyze the cluster. Without the API server, what the local daemons report is stale too."""
+    began_at = time.time()
+    facts, running = applications.collect(options)
+    outages = [failure.why for failure in facts.read_failures if failure.what == API_SERVER]
+    return Reading(view(facts, running), began_at, "".join(outages))
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -54,15 +54,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand; return the exit status."""
     with progress("lbctl dashboard: reading the cluster"):
-        facts, running = applications.collect(options)
+        reading = read(options)
     try:
-        server = DashboardServer(options.port, secrets.token_urlsafe(12))
+        server = DashboardServer(options.port, secrets.token_urlsafe(12), reading)
     except (OSError, OverflowError) as error:
         raise CommandError(f"cannot listen on port {options.port}: {error}; choose another --port") from error
-    with progress("lbctl dashboard: analyzing the cluster"):
-        server.show(facts, applications=running)
     print(f"{server.url}\nPress Ctrl-C to stop.", flush=True)
-    print(format_message(f"cluster: {facts.cluster}"), file=sys.stderr)
+    print(format_message(f"cluster: {reading.view.cluster}"), file=sys.stderr)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
     try:
         serve(server, options)
     except KeyboardInterrupt:

@@ -13,7 +13,9 @@ import msgspec
 
 from config.text import join_limited
 from lbctl import documents
+from lbctl.analysis.daemons import steering
 from lbctl.analysis.planners.changes import Effect, Outcome, ServiceState, applied, deleted, outcome
+from lbctl.documents.trees import at
 from lbctl.facts import collect
 from lbctl.facts.api import kinds
 from lbctl.facts.model import Facts
@@ -43,8 +45,11 @@ def _names(names: Sequence[str]) -> str:
     return join_limited(names, MAX_NAMES) or "none"
 
 
-def render(predicted: Outcome | None, output: str) -> int:
-    """Print the effects; return the exit status: 0 no change, 1 a Service changes or an object is rejected, 2 unknown."""
+def render(predicted: Outcome | None, output: str, not_forwarding: Sequence[str] = ()) -> int:
+    """Print the effects; return the exit status: 0 no change, 1 a Service changes or an object is rejected, 2 unknown.
+
+    A layer 2 move to or from one of the nodes `not_forwarding` gets a warning.
+    """
     if predicted is None:
         print("lbctl: cannot predict the result without read access to Services, Nodes, Namespaces and all configuration")
         return EXIT_ERROR
@@ -52,9 +57,23 @@ def render(predicted: Outcome | None, output: str) -> int:
         print(format_data(asdict(predicted), output))
     else:
         _print(predicted, wide=output == "wide")
+        moving = _nodes_in_moves(predicted.effects)
+        if warning := steering.move_warning([node for node in not_forwarding if node in moving]):
+            print(format_message(f"warning: {warning}"))
     if predicted.effects or predicted.problems:
         return EXIT_PROBLEM
     return EXIT_OK
+
+
+def _nodes_in_moves(effects: Sequence[Effect]) -> set[str]:
+    """Return the nodes between which a layer 2 IP moves."""
+    nodes: set[str] = set()
+    for effect in effects:
+        old_node = effect.before.node
+        new_node = effect.after.node
+        if old_node and new_node and old_node != new_node:
+            nodes.update((old_node, new_node))
+    return nodes
 
 
 def _print(predicted: Outcome, *, wide: bool) -> None:
@@ -81,7 +100,7 @@ def preview(facts: Facts, changes: Sequence[Mapping[str, Any]], output: str, *, 
         print("lbctl: cannot predict the result without read access to Gateways and Pods")
         return EXIT_ERROR
     after = deleted(facts, changes) if delete else applied(facts, changes)
-    return render(outcome(facts, after), output)
+    return render(outcome(facts, after), output, steering.not_forwarding(facts))
 
 
 def read_objects(names: Sequence[str], subcommand: str) -> list[Mapping[str, Any]] | None:
@@ -94,6 +113,8 @@ def read_objects(names: Sequence[str], subcommand: str) -> list[Mapping[str, Any
     for document in read:
         value = document.value
         is_object = isinstance(value, Mapping) and isinstance(value.get("metadata"), Mapping)
+        if not is_object and at(value, "extraObjects", list[Any]()):
+            continue  # These Helm values are followed by their objects.
         if not is_object:
             not_objects.append(f"{document.file}:{document.line}: is not a Kubernetes object")
             continue

@@ -21,7 +21,6 @@ from lbctl.analysis.explain.explanation import Explanation
 from lbctl.analysis.findings import result_data, with_remedies
 from lbctl.analysis.outages import ingress_controllers
 from lbctl.analysis.planners.changes import applied
-from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import doctor_check
 from lbctl.commands.diff import read_objects
 from lbctl.facts import collect, environment, pod_ports
@@ -67,9 +66,6 @@ def render(
         results += [services(facts, explained), *probe_results]
         conclusive = conclusive and not overview.unverified(facts, explained)
     results += api_ip.results(facts, api_ip_pods)
-    if output == "text":
-        failures = [finding for result in results for finding in result.findings]
-        results = [replace(result, findings=restated(result.findings, failures)) for result in results]
     if output in {"json", "yaml"}:
         print(format_data([_data(result) for result in results], output))
     else:
@@ -149,7 +145,8 @@ def run(options: argparse.Namespace) -> int:
             probed = await network_probes.run(client, facts)
             probe_results.append(probed.result)
             probe_results.append(await webhook_probe.run(client, facts))
-            facts = replace(facts, uncontested=probed.uncontested, pod_ports=await pod_ports.read_routed(client, facts))
+            facts = replace(facts, uncontested=probed.uncontested, connected=probed.connected)
+            facts = replace(facts, pod_ports=await pod_ports.read_routed(client, facts))
         facts = await environment.read(client, facts)
         if not options.pre and not options.filename:
             of_routes = await survey.of_all(client, await read.routing(client, options.namespace), facts, options.namespace)

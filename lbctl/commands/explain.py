@@ -18,7 +18,6 @@ from lbctl.analysis.explain.hops import follow
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.explain.service_causes import Cause
 from lbctl.analysis.findings import key_mismatches, stale_caches
-from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests import path as request_path
 from lbctl.analysis.services import reachability
 from lbctl.commands import explain_node, explain_request, hop_table, who
@@ -96,7 +95,7 @@ def _print(explanation: Explanation, facts: Facts, *, wide: bool) -> None:
     width = max(len(hop.label) for hop in path.hops)
     for line in hop_table.rows(path.hops, path.remarks, width, wide=wide):
         print(line)
-    fixes = [(finding.code, finding.remedy) for finding in restated(explanation.findings + explanation.warnings)]
+    fixes = [(finding.code, finding.remedy) for finding in explanation.findings + explanation.warnings]
     for code, remedy in dict.fromkeys(fixes):
         print(format_message(f"{code}: {remedy}"))
     for line in hop_table.advice(path.hops):
@@ -186,6 +185,7 @@ class _Inquiry:
             connections={key: outcome.connections for key, outcome in outcomes.items()},
             untried={key: outcome.untried for key, outcome in outcomes.items()},
             uncontested=facts.uncontested.union(*(outcome.uncontested for outcome in outcomes.values())),
+            connected=facts.connected.union(*(outcome.connected for outcome in outcomes.values())),
         )
 
     def show(self, facts: Facts) -> int:

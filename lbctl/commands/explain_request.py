@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from config.text import LINE_MAX
 from lbctl.analysis.findings import by_severity
-from lbctl.analysis.repeats import restated
 from lbctl.analysis.requests.path import RequestPath
 from lbctl.analysis.requests.results import some
 from lbctl.commands import hop_table
@@ -47,7 +46,7 @@ def show(path: RequestPath, survey: Survey, *, wide: bool) -> None:
         print(format_message(title, longest=LINE_MAX))
         for line in hop_table.rows(section.hops, section.remarks, width, wide=wide):
             print(line)
-    for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in restated(path.findings)):
+    for code, remedy in dict.fromkeys((finding.code, finding.remedy) for finding in path.findings):
         print(format_message(f"{code}: {remedy}", longest=LINE_MAX))
     if path.status != "FAIL":
         _print_tests(path, survey)

@@ -13,15 +13,17 @@ import signal
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from config.model import ServiceKey
 from config.transfer import HAND_OVER_TO, TAKE_OVER_FROM, TransferRole, TransferState
 from controller import observe
 from controller.decide.transfer import in_progress, refusal, took_over
+from lbctl.analysis.daemons import steering
 from lbctl.analysis.planners.transfer_preflight import Backend, check, ips_of
 from lbctl.commands.explain import service_key
-from lbctl.facts import api, connect, installation
+from lbctl.facts import api, connect, daemons, installation
 from lbctl.options import (
     EXIT_OK,
     EXIT_PROBLEM,
@@ -76,6 +78,36 @@ def run(options: argparse.Namespace) -> int:
         return await _Transfer(client, old, new, options).run()
 
     return connect.run("handover", act, options)
+
+
+class _Stage(Enum):
+    """How far a transfer is when the command starts. An earlier run may have been interrupted."""
+
+    NOT_STARTED = auto()
+    STARTED = auto()
+    """The controller works on this very transfer."""
+    MOVED = auto()
+    """The target has the IPs already."""
+    STALE = auto()
+    """The target's annotations say that it has taken the IPs, but its status does not."""
+    BLOCKED = auto()
+    """One of the Services is in another transfer."""
+
+
+def _stage(old: objects.Service, new: objects.Service) -> _Stage:
+    source = observe.service(old)
+    target = observe.service(new)
+    target_asks = target.transfer_request.source == source.key
+    has_taken_ips = took_over(target, source.key) and bool(ips_of(new))
+    if has_taken_ips and (target_asks or in_progress(target)):
+        return _Stage.MOVED
+    claims_to_have_taken = target.recorded.transfer_state == TransferState(TransferRole.TOOK, source.key)
+    if claims_to_have_taken and target_asks:
+        return _Stage.STALE
+    gives_to_target = source.recorded.transfer_state == TransferState(TransferRole.GIVES, target.key)
+    if gives_to_target and in_progress(source) and ips_of(old):
+        return _Stage.STARTED
+    return _Stage.BLOCKED if in_progress(source) or in_progress(target) else _Stage.NOT_STARTED
 
 
 @dataclass(slots=True)
@@ -134,30 +166,24 @@ class _Transfer:
 
     async def _prepare(self, old: objects.Service, new: objects.Service) -> str:
         """Determine the IPs, and run the preflight checks unless resuming; return why the transfer must not start."""
-        source = observe.service(old)
-        target = observe.service(new)
         self.ips = ips_of(old)
-        target_asks = target.transfer_request.source == self.old
-        has_taken_ips = took_over(target, self.old) and bool(ips_of(new))
-        if has_taken_ips and (target_asks or in_progress(target)):
-            self.ips = ips_of(new)  # An earlier run has moved them already.
-            return ""
-        claims_to_have_taken = target.recorded.transfer_state == TransferState(TransferRole.TOOK, self.old)
-        if claims_to_have_taken and target_asks:
-            remove = _annotate_command(self.new, f"{TAKE_OVER_FROM}-")
-            return (
-                f"{self.new} has stale transfer annotations that do not match its status. "
-                f"To start a new one, first run: {remove}"
-            )
-        gives_to_target = source.recorded.transfer_state == TransferState(TransferRole.GIVES, self.new)
-        if gives_to_target and in_progress(source) and self.ips:
-            return ""  # An earlier run has started this very handover.
-        if in_progress(source) or in_progress(target):
-            busy = self.old if in_progress(source) else self.new
-            return f"{busy} has another transfer in progress; retry when it has finished"
-        if not self.ips:
-            return NO_ADDRESS.format(shell_text("{}", self.old))
-        return await self._preflight(old, new)
+        match _stage(old, new):
+            case _Stage.MOVED:
+                self.ips = ips_of(new)
+                return ""
+            case _Stage.STARTED:
+                return ""
+            case _Stage.STALE:
+                remove = _annotate_command(self.new, f"{TAKE_OVER_FROM}-")
+                return (
+                    f"{self.new} has stale transfer annotations that do not match its status. "
+                    f"To start a new one, first run: {remove}"
+                )
+            case _Stage.BLOCKED:
+                busy = self.old if in_progress(observe.service(old)) else self.new
+                return f"{busy} has another transfer in progress; retry when it has finished"
+            case _Stage.NOT_STARTED:
+                return await self._preflight(old, new) if self.ips else NO_ADDRESS.format(shell_text("{}", self.old))
 
     async def _preflight(self, old: objects.Service, new: objects.Service) -> str:
         with progress("checking that the IP stays reachable"):
@@ -165,7 +191,9 @@ class _Transfer:
             facts = await api.read(self.client, lb_namespace=lb_namespace, namespace=self.options.namespace)
             source = await self._backend(old)
             target = await self._backend(new)
-            result = check(source, target, facts)
+            if source.is_local or target.is_local:  # The IP may move, so ask whether the speakers keep its connections.
+                facts = await daemons.query(self.client, facts)
+            result = check(source, target, facts, steering.move_warning(steering.not_forwarding(facts)))
         if result.errors and not self.options.force:
             return (
                 f"preflight checks failed, so {self.old} keeps {_join_ips(self.ips)}: {'. '.join(result.errors)}. "

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from config.text import LINE_MAX, join_limited
-from lbctl.analysis.outages.forecast import SWITCH, Forecast, Row
+from lbctl.analysis.outages.forecast import STEPS, Forecast, Row
 from lbctl.analysis.outages.groups import groups
 from lbctl.analysis.outages.limits import UNKNOWN, Cause
 from lbctl.output import not_checked
@@ -22,8 +22,8 @@ _ALL_NAMED_MAX: Final = 15
 
 def lines(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     """Yield the table, the remedies, and what the forecast does not know."""
-    if forecast.runs_metallb:
-        yield format_message("Found MetalLB. SWITCHED is the outage with metallb-py.", indent="")
+    if forecast.other:
+        yield format_message(f"Found {forecast.other}. SWITCHED is the outage with metallb-py.", indent="")
         yield ""
     if not forecast.rows:
         yield "No LoadBalancer Services or routes found."
@@ -93,19 +93,19 @@ def _wide_cells(forecast: Forecast) -> list[dict[str, object]]:
 def _table(forecast: Forecast, cells: Sequence[dict[str, Any]], *, wide: bool) -> str:
     """Return a table of cells by header, without the columns that say nothing in this forecast."""
     columns = list(cells[0])
-    if not forecast.runs_metallb:
+    if not forecast.other:
         columns.remove("SWITCHED")
-    lacks_room = forecast.runs_metallb and not wide
+    lacks_room = forecast.other and not wide
     if len(forecast.nodes) == 1 or lacks_room:
         columns.remove("WORST NODE")
-    headers = ["TODAY" if column == "OUTAGE" and forecast.runs_metallb else column for column in columns]
+    headers = ["TODAY" if column == "OUTAGE" and forecast.other else column for column in columns]
     return format_table(headers, [[row[column] for column in columns] for row in cells], wide=wide)
 
 
 def _remedies(forecast: Forecast, *, wide: bool) -> Iterator[str]:
     remedies = forecast.remedies
     if remedies:
-        yield "\nTo shorten what a switch leaves:" if forecast.runs_metallb else "\nTo shorten the outages:"
+        yield "\nTo shorten what a switch leaves:" if forecast.other else "\nTo shorten the outages:"
     names_all = wide or len(forecast.rows) <= _ALL_NAMED_MAX
     for remedy, subjects in remedies.items():
         names = join_limited([subject.with_namespace for subject in subjects], len(subjects) if names_all else _TARGETS_SHOWN)
@@ -116,18 +116,18 @@ def as_data(forecast: Forecast) -> dict[str, Any]:
     """Return the forecast for JSON and YAML."""
     return {
         "nodes": forecast.nodes,
-        "outages": list(map(_row_data, forecast.rows)),
+        "outages": [_row_data(row, forecast.other) for row in forecast.rows],
         "gaps": forecast.gaps,
         "not_checked": unchecked(forecast),
         "caveat": forecast.caveat,
-        "load_balancer": "MetalLB" if forecast.runs_metallb else "metallb-py",
+        "load_balancer": forecast.other or "metallb-py",
     }
 
 
-def _row_data(row: Row) -> dict[str, Any]:
+def _row_data(row: Row, other: str) -> dict[str, Any]:
     data = row.subject._asdict() | _loss_data(row)
     if row.switched is not None:
-        data["remedy"] = SWITCH if row.gains else row.switched.loss.weakest_link.remedy
+        data["remedy"] = f"Switch to metallb-py; {STEPS[other]}." if row.gains else row.switched.loss.weakest_link.remedy
         data["switched"] = _loss_data(row.switched)
     return data
 

@@ -20,7 +20,6 @@ from lbctl import subjects
 from lbctl.analysis.explain.explanation import explain, explain_each
 from lbctl.analysis.explain.related import with_related
 from lbctl.analysis.findings import result_data
-from lbctl.analysis.repeats import restated
 from lbctl.client_probe import request_probe
 from lbctl.client_probe.model import Observation, Outcome, Path, Route
 from lbctl.client_probe.observe import observe
@@ -354,7 +353,7 @@ def _agrees(seen: Observation) -> bool | None:
 
 def _print(verdict: Verdict, prefix: str) -> None:
     print(colour_status(format_message(f"{verdict.status}  {prefix}{verdict.summary.rstrip('.')}.")))
-    for finding in dict.fromkeys(restated((*verdict.findings, *verdict.warnings))):
+    for finding in dict.fromkeys((*verdict.findings, *verdict.warnings)):
         text = "" if finding.text in verdict.summary else f"{finding.text}. "
         print(format_message(f"{finding.code}: {text}{finding.remedy}", longest=LINE_MAX))
 

@@ -11,13 +11,14 @@ from dataclasses import replace
 
 from config.text import join_limited, quoted
 from lbctl import applications
-from lbctl.analysis.daemons import causes
+from lbctl.analysis.daemons import causes, steering
+from lbctl.analysis.outages import servicelb
 from lbctl.analysis.outages.forecast import Forecast, Kind, forecast
 from lbctl.analysis.outages.limits import UNKNOWN
 from lbctl.analysis.planners.changes import NODE_STATES, outcome, with_node
 from lbctl.commands import diff, outage_table
 from lbctl.facts import collect
-from lbctl.facts.model import STATUS, Facts
+from lbctl.facts.model import INSTALLATION, STATUS, Facts
 from lbctl.options import (
     EXIT_BY_RESULT,
     EXIT_ERROR,
@@ -37,7 +38,7 @@ def render(facts: Facts, node: str, state: str, output: str) -> int:
     if problem := _not_found(node, facts):
         print(format_message(f"lbctl what-if: {problem}"), file=sys.stderr)
         return EXIT_ERROR
-    return diff.render(outcome(facts, with_node(facts, node, state)), output)
+    return diff.render(outcome(facts, with_node(facts, node, state)), output, steering.not_forwarding(facts))
 
 
 def _not_found(node: str | None, facts: Facts) -> str:
@@ -126,7 +127,7 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
     namespace = options.namespace  # Collecting the facts replaces None by the kubeconfig's.
     with progress("lbctl what-if: reading the cluster") as update:
         facts, running = applications.collect(options)
-        if facts.is_absent:
+        if facts.is_absent and not servicelb.is_alone(facts):
             raise CommandError(facts.not_installed)
         if problem := _not_found(node, facts):
             raise CommandError(problem)
@@ -144,8 +145,9 @@ def _run_forecast(node: str | None, options: argparse.Namespace) -> int:
         rows = [row for row in predicted.rows if row.subject.namespace == namespace or row.subject.kind is Kind.DNS]
         predicted = replace(predicted, rows=tuple(rows))
     status = render_forecast(predicted, options.fail_above, options.output)
-    if facts.runs_metallb:  # It has no /status, and older releases lack some CRDs.
-        unexpected = (failure for failure in facts.read_failures if failure.source != STATUS and not failure.crd_missing)
-        facts = replace(facts, read_failures=tuple(unexpected))
+    if predicted.other:  # It has no /status, and may lack CRDs.
+        expected = {STATUS, INSTALLATION}
+        unexpected = (failure for failure in facts.read_failures if failure.source not in expected and not failure.crd_missing)
+        facts = replace(facts, read_failures=tuple(unexpected), not_installed="")
     collect.print_sources(facts, status, options)
     return status

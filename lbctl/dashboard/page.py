@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from functools import cache
 from importlib import resources
+from typing import Final
 
 import jinja2
 
@@ -12,15 +14,22 @@ from config.text import MESSAGE_MAX, sanitize
 from lbctl.dashboard.view import View
 from lbctl.output.advice import qualified
 
+STALE_AFTER_S: Final = 18
+"""The page checks once a second, so it never shows data of 20 s as current."""
+
 
 @dataclass(frozen=True, slots=True)
-class Freshness:
-    """The revision of the page, when its data was read, its age, and why it is stale, if it is."""
+class Reading:
+    """The newest data, when its read began in Unix seconds, and why the latest read has failed, if it has."""
 
-    revision: str
-    at: str
-    age_s: int
-    stale: str = ""
+    view: View
+    began_at: float
+    error: str = ""
+
+    @property
+    def revision(self) -> str:
+        """A word that changes with each read."""
+        return str(hash((self.began_at, self.error)))
 
 
 def asset(name: str) -> str:
@@ -42,6 +51,8 @@ def _template() -> jinja2.Template:
     return environment.from_string(asset("page.html"))
 
 
-def page(view: View, freshness: Freshness) -> str:
+def page(reading: Reading, now: float) -> str:
     """Return the page as HTML."""
-    return _template().render(view=view, freshness=freshness, qualified=qualified)
+    at = time.strftime("%H:%M:%S", time.localtime(reading.began_at))
+    age_s = round(now - reading.began_at, 1)
+    return _template().render(reading=reading, at=at, age_s=age_s, stale_after_s=STALE_AFTER_S, qualified=qualified)

@@ -18,6 +18,7 @@ from metallb_py.kube.auth import Credentials, CredentialsError
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import KubeError
 
+API_SERVER = "the API server"
 ExtraReader = Callable[[KubeClient, Facts], Awaitable[Facts]]
 """Reads additional facts for one subcommand."""
 
@@ -71,7 +72,7 @@ def collect_facts(options: argparse.Namespace, read_extra: ExtraReader | None = 
         except CommandError as error:
             if by_flags:
                 raise
-            failures.append(ReadFailure("the API server", str(error)))
+            failures.append(ReadFailure(API_SERVER, str(error)))
     return facts.with_statuses(statuses, failures)
 
 

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from config.text import MESSAGE_MAX, sanitize
+from lbctl.documents.trees import objects_at
 from lbctl.facts import api
 from lbctl.facts.model import STATUS, Daemon, Facts, ReadFailure, Status, Transition
 from lbctl.grouping import grouped
@@ -40,7 +41,7 @@ TOKEN_LIFETIME_S: Final = 600
 """The minimum that the API server accepts."""
 TIMEOUT_S: Final = 5.0
 UNREADY_TIMEOUT_S: Final = 2.0
-"""The timeout for a daemon whose node may be down."""
+"""The timeout for a daemon whose node may be down: its Pod is not ready, or a speaker has declared the node dead."""
 CONCURRENCY: Final = 16
 MAX_DAEMONS: Final = 200
 """How many daemons are queried at most. For the others, lbctl relies on the status objects in the API server."""
@@ -117,20 +118,27 @@ def _query_order(daemon: Daemon) -> tuple[bool, bool, str]:
 async def _read_all(client: KubeClient, lb_namespace: str, daemons: Sequence[Daemon], token: str) -> list[Status | ReadFailure]:
     """Query CONCURRENCY daemons at a time, and return the answers in the order of `daemons`."""
     semaphore = asyncio.Semaphore(CONCURRENCY)
+    dead_nodes: set[str] = set()
 
     async def read_in_turn(daemon: Daemon) -> Status | ReadFailure:
         async with semaphore:
-            return await _read_status(client, lb_namespace, daemon, token)
+            read = asyncio.create_task(_read_status(client, lb_namespace, daemon, token))
+            await asyncio.wait([read], timeout=UNREADY_TIMEOUT_S)
+            may_be_down = not daemon.ready or daemon.node in dead_nodes
+            if may_be_down and read.cancel():
+                return _unread(f"the {daemon.component} on {daemon.node}", f"timed out after {UNREADY_TIMEOUT_S:g} s")
+            answer = await read
+        members = objects_at(answer, "gossip.members")
+        dead_nodes.update(str(member.get("name")) for member in members if member.get("state") == "dead")
+        return answer
 
-    reads = [read_in_turn(daemon) for daemon in daemons]
-    return await asyncio.gather(*reads)
+    return await asyncio.gather(*map(read_in_turn, daemons))
 
 
 async def _read_status(client: KubeClient, lb_namespace: str, daemon: Daemon, token: str) -> Status | ReadFailure:
     subject = f"the {daemon.component} on {daemon.node}"
-    limit_s = TIMEOUT_S if daemon.ready else UNREADY_TIMEOUT_S
     try:
-        body = await port_forward.get(client, lb_namespace, daemon.pod, daemon.port, "/status", token, limit_s=limit_s)
+        body = await port_forward.get(client, lb_namespace, daemon.pod, daemon.port, "/status", token, limit_s=TIMEOUT_S)
         status: Status = msgspec.json.decode(body, type=dict)
     except Forbidden:
         reason = "no permission to port-forward (get and create on pods/portforward), or status-reader may not GET /status"

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from config.kinds.configuration_state import LABEL_COMPONENT_TYPE
 from lbctl.facts import rollout
-from lbctl.facts.model import Facts, ReadFailure
+from lbctl.facts.model import INSTALLATION, Facts, ReadFailure
 from lbctl.options import DEFAULT_NAMESPACE, CommandError
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.configuration_state import STATES
@@ -69,7 +69,7 @@ async def verified(client: KubeClient, facts: Facts) -> Facts:
         why = f"nothing found in namespace {namespace}; if it is installed elsewhere, pass --metallb-namespace"
     if nothing_runs and not has_workloads:
         facts = replace(facts, not_installed=not_installed)
-    return facts.with_statuses((), [ReadFailure("the installation", why)])
+    return facts.with_statuses((), [ReadFailure(INSTALLATION, why, source=INSTALLATION)])
 
 
 def _with_unknown_installation(facts: Facts) -> Facts:

@@ -34,6 +34,7 @@ Status = Mapping[str, Any]
 """The JSON of a /status, before it is decoded."""
 OUR_IMAGE: Final = "metallb-py"
 STATUS: Final = "/status"
+INSTALLATION: Final = "the installation"
 TRANSITION_MAX_S: Final = 120
 """How long a Pod may take to start, with the pull of its image, or to stop. After that it is stuck."""
 
@@ -47,7 +48,7 @@ class ReadFailure:
     crd_missing: bool = False
     """Whether the cluster does not know this kind of object."""
     source: str = field(default="", compare=False)
-    """The kind whose list has failed, or STATUS."""
+    """The kind whose list has failed, STATUS or INSTALLATION."""
 
     def as_data(self) -> Mapping[str, object]:
         """Return the failure for JSON and YAML output."""
@@ -321,6 +322,8 @@ class Facts:
     silent: frozenset[str] = frozenset()
     uncontested: frozenset[str] = frozenset()
     """The IPs for which no foreign host answered a probe just now."""
+    connected: frozenset[IPAddress] = frozenset()
+    """The IPs that accepted a connection from another node just now."""
     lost: frozenset[str] = frozenset()
     environment: Environment = field(default_factory=Environment)
     pending_pods: Mapping[str, tuple[PendingPod, ...]] = field(default_factory=dict)

@@ -8,6 +8,7 @@ import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -109,9 +110,11 @@ def query(paths: Sequence[Path]) -> tuple[list[Status], list[ReadFailure]]:
     """Return the /status documents behind these sockets, and a ReadFailure for each that does not respond."""
     statuses: list[Status] = []
     failures: list[ReadFailure] = []
-    for path in paths:
+    with ThreadPoolExecutor(len(paths) or 1) as threads:  # All at once, so that the answers describe one moment.
+        reads = [threads.submit(read_status, _resolved(path)) for path in paths]
+    for path, read in zip(paths, reads, strict=True):
         try:
-            statuses.append(read_status(_resolved(path)))
+            statuses.append(read.result())
         except FAILURES as error:
             failures.append(ReadFailure(str(path), str(error) or type(error).__name__))
     return statuses, failures

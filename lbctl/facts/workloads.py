@@ -55,6 +55,13 @@ class Affinity(ApiStruct, frozen=True, kw_only=True):
     pod_affinity: PodAffinity = PodAffinity()
 
 
+class SpreadConstraint(ApiStruct, frozen=True, kw_only=True):
+    """One of a Pod's topologySpreadConstraints."""
+
+    topology_key: str = ""
+    max_skew: int = 0
+
+
 class Toleration(ApiStruct, frozen=True, kw_only=True):
     """A toleration of a Pod."""
 
@@ -111,6 +118,7 @@ class PodSpec(objects.PodSpec, frozen=True, kw_only=True):
     node_selector: dict[str, str] | None = None
     affinity: Affinity = Affinity()
     tolerations: tuple[Toleration, ...] = ()
+    topology_spread_constraints: tuple[SpreadConstraint, ...] = ()
 
 
 class Pod(objects.Pod, frozen=True, kw_only=True):

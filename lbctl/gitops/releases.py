@@ -29,7 +29,7 @@ CHARTS: Final = ("metallb", OUR_CHART)
 _TYPICAL_VALUES: Final = frozenset({
     "speaker", "controller", "frrk8s", "frr-k8s", "prometheus", "crds", "configInline", "existingConfigMap", "fullnameOverride",
     "nameOverride", "loadBalancerClass", "imagePullSecrets", "networkpolicies", "psp", "rbac", "tls", "naming", "fastFailover",
-    "recommended", "trafficSteering",
+    "recommended", "trafficSteering", "extraObjects",
 })  # fmt: skip
 _DISTINCTIVE_VALUES: Final = frozenset({"speaker", "configInline", "frrk8s"})
 """The top-level keys of MetalLB's values that other charts do not have."""

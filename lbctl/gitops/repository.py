@@ -30,6 +30,7 @@ NAMES_CHART: Final = re.compile(
     re.IGNORECASE,
 )
 """Matches where any tool installs the chart, but not labels such as helm.sh/chart: metallb-0.15.2."""
+EXTRA_OBJECT: Final = re.compile(r"\bextraObjects\[\d+\]$")
 UNREAD: Final = "helm-unread"
 """The code for Helm values that were not checked."""
 LEFT_OUT: Final = "left-out"
@@ -46,7 +47,7 @@ def read(
 ) -> tuple[list[Document], list[FileProblem]]:
     """Return the documents of files and folders, and what could not be read. `-` is standard input.
 
-    Unless `recursive`, only what `kubectl apply` would read: no subfolders, templates or resources inside other documents.
+    Unless `recursive`, only what `kubectl apply` would read, and our chart's `extraObjects`: no subfolders or templates.
     A file whose text matches `objects` counts as configuration, so its problems are reported even in a subfolder.
     """
     documents: list[Document] = []
@@ -82,8 +83,8 @@ def read(
                 placed = replace(parsed, unit=file.unit, named=file.named, altered=altered)
                 document = _deployed(placed, file.namespace, file.patched)
                 documents.append(document)
-                if has_objects and recursive:
-                    documents += _embedded(document)
+                if has_objects:
+                    documents += _embedded(document, anywhere=recursive)
             elif reports_errors:
                 problems.append(parsed)
     problems += _left_out(files, kustomizations)
@@ -182,11 +183,12 @@ def _deployed(document: Document, namespace: str, patched: Sequence[patches.Patc
     return replace(document, value=value)
 
 
-def _embedded(document: Document) -> Iterator[Document]:
-    """Yield the MetalLB resources inside another document, such as `extraObjects` in Helm values or an Ansible task."""
+def _embedded(document: Document, *, anywhere: bool) -> Iterator[Document]:
+    """Yield the MetalLB resources in a document's `extraObjects`, or `anywhere` in it, as in an Ansible task."""
     if reference(document.value).kind in {"", *patches.RELEASE_KINDS}:
         for path, value in walk(document.value):
-            if path and is_configuration(value) and "metadata" in value:
+            is_extra = EXTRA_OBJECT.search(path) and at(value, "apiVersion", "").startswith(f"{GROUP}/")
+            if is_extra or (anywhere and path and is_configuration(value) and "metadata" in value):
                 yield replace(document, value=value, line=document.line_of(path), node=None)
 
 

@@ -76,13 +76,19 @@ def _against_templates(release: Release) -> Iterator[Finding]:
     user = "controller.securityContext.runAsUser"
     if at(values, user, -1) == 0 and at(values, "controller.securityContext.runAsNonRoot", default=True):
         yield _rejected(user, "remove it, or set runAsNonRoot: false")
+    for index, entry in enumerate(at(values, "extraObjects", list[Any]())):
+        if isinstance(entry, str):
+            message = "Helm value not checked: only Helm can render this text"
+            yield Finding(f"extraObjects[{index}]", UNREAD, message, "write it as an object", severity=Severity.WARNING)
+        elif entry and not all(at(entry, field, "") for field in ("apiVersion", "kind", "metadata.name")):
+            yield _rejected(f"extraObjects[{index}]", "give it apiVersion, kind and metadata.name")
     if release.migrated:
         return
     for path in ("controller.image", "speaker.image"):
         image = at(values, path, dict[str, Any]())
         is_set = image.get("repository") or image.get("tag")
-        if is_set and OUR_CHART not in at(image, "repository", ""):
-            yield _ignored(path, "it names MetalLB's image; set image.repository for a mirror")
+        if is_set and OUR_CHART not in at(image, "repository", "").rpartition("/")[2]:
+            yield _ignored(path, "it names MetalLB's image, so remove it after the migration")
 
 
 def _against_schema(value: Any, schema: Mapping[str, Any], path: str, *, shared: bool) -> Iterator[Finding]:
@@ -107,7 +113,7 @@ def _unknown(path: str, value: Any, suggestion: str, *, shared: bool) -> Finding
         return _ignored(path, "keep it if the templates of a parent chart read it")
     if any(_holds_resource(inner) for _, inner in walk(value)):
         message = "the metallb-py chart does not render the resources in this Helm value, so an upgrade deletes them"
-        remedy = "annotate them helm.sh/resource-policy=keep, and deploy them separately from then on"
+        remedy = "move them to the value extraObjects"
         return Finding(path, DROPPED, message, remedy, severity=Severity.WARNING)
     return _ignored(path, suggestion or "remove it after the migration")
 

@@ -226,35 +226,19 @@ def _may_replace(carrier: Peer, peer: Peer) -> bool:
     return same_network and carrier.node_selectors in {(), peer.node_selectors}
 
 
-def padded_passwords(installation: Installation) -> Iterator[Affected]:
-    """Yield the peers whose password starts or ends with whitespace."""
-    for ref, peer in installation.resources(BGPPeer).items():
-        if peer.spec.password != peer.spec.password.strip():
-            yield Affected(ref, "spec.password")
-    for ref, secret, password in _password_secrets(installation):
-        if password != password.strip():
-            yield Affected(ref, "spec.passwordSecret", f"the password in Secret {secret} starts or ends with whitespace")
-
-
 def passed_through_secrets(installation: Installation) -> Iterator[Affected]:
     """Yield the peers whose password only frr-k8s can read."""
     by_value = at(installation.values, "frrk8s.secretPassthrough", default=False)
     by_flag = any(flag.removesuffix("=true").endswith("-frrk8s-secret-passthrough") for flag in installation.speakers.flags)
     if not (by_value or by_flag):
         return
-    for ref, secret, password in _password_secrets(installation):
-        if not password:
-            yield Affected(ref, "spec.passwordSecret", f"found no usable Secret {secret} in its namespace")
-
-
-def _password_secrets(installation: Installation) -> Iterator[tuple[ObjectRef, str, bytes]]:
-    """Yield each peer that names a Secret, that name, and the password that metallb-py would find, if any."""
     secrets = {reference(secret): secret for secret in installation.of_kind("Secret") if secret.get("type") == BASIC_AUTH}
     for ref, peer in installation.resources(BGPPeer).items():
         named = peer.spec.password_secret
         if named and named.name:
             secret = secrets.get(ObjectRef("Secret", ref.namespace, named.name), {})
-            yield ref, named.name, _password(secret)
+            if not _password(secret):
+                yield Affected(ref, "spec.passwordSecret", f"found no usable Secret {named.name} in its namespace")
 
 
 def _password(secret: Object) -> bytes:

@@ -15,7 +15,7 @@ from lbctl.facts import connect, installation
 from lbctl.gitops.repository import sources
 from lbctl.migrate.differences import needs_services
 from lbctl.migrate.helm import FLUX_NAMESPACE, RELEASE_NAME, WEBHOOK_SECRET
-from lbctl.migrate.installed import FRR_K8S, NATIVE, components
+from lbctl.migrate.installed import FRR_K8S, components
 from lbctl.migrate.manager import UNREAD_HELM_CHARTS
 from lbctl.options import DEFAULT_NAMESPACE
 from metallb_py.kube.auth import Credentials
@@ -117,7 +117,7 @@ async def objects(credentials: Credentials, namespace: str | None) -> tuple[Obje
                 collected += await _helm_charts(client, workload, nodes)
                 if component.bgp_mode == FRR_K8S:
                     collected += await reader.list(FRR_CONFIGURATIONS, namespace)
-                if component.bgp_mode != NATIVE and not component.ours:
+                if component.bgp_mode == FRR_K8S and not component.ours:
                     collected += await _password_secrets(reader, collected)
                 if needs_services(component) and not component.ours:
                     collected += await reader.list(SERVICES, None)

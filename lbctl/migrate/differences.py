@@ -202,14 +202,6 @@ DIFFERENCES: Final = (
         section=Section.DURING,
     ),
     Difference(
-        name="password-whitespace",
-        modes=(FRR, FRR_K8S),
-        theirs="drops whitespace around a BGP password, such as the newline of `echo`",
-        ours="keeps it, so the session stays down",
-        remedy="store the password without it, for example with `printf`",
-        find=affected.padded_passwords,
-    ),
-    Difference(
         name="secret-passthrough",
         modes=(FRR_K8S,),
         theirs="can leave a password's Secret in frr-k8s's namespace, with `secretPassthrough`",

@@ -113,10 +113,15 @@ def prerequisites(release: Release, speakers: Component) -> Iterator[Step]:
         text = "Flux uninstalls a release when its chart's name changes, which deletes the CRDs and all pools"
         remedy = f"set it to InPlaceUpdate in the HelmRelease; for older Flux see {GUIDE}#flux"
         yield step(Section.PREREQUISITE, ref, strategy, text, remedy, name="flux-chart-name")
-    if _renders_offline(release) and speakers.bgp_mode == FRR_K8S:
+    if needs_confirmation(release, speakers) and release.tool is not Tool.ARGO_CD:  # Argo CD prunes no CRD.
         text = "pruning deletes the CRDs of a bundled frr-k8s, and with them every FRRConfiguration"
-        remedy = "in Argo CD annotate them argocd.argoproj.io/sync-options=Prune=false, then set migration.confirm: true"
+        remedy = "exempt them from pruning, unless your tool is Argo CD, then set migration.confirm: true"
         yield step(Section.PREREQUISITE, ref, "", text, remedy, name="pruning")
+
+
+def needs_confirmation(release: Release, speakers: Component) -> bool:
+    """Return whether the chart demands CONFIRM because it cannot see what frr-k8s is used for."""
+    return _renders_offline(release) and speakers.bgp_mode == FRR_K8S
 
 
 def lost_tolerations(component: Component, release: Release) -> Iterator[Step]:

@@ -95,7 +95,7 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
         losses += frr.losses(objects, speakers, by_helm=bool(pending))
     steps += losses
     nodes = [document for document in objects if document.get("kind") == "Node"]
-    platform = platforms.judge(nodes, _pod_images(objects))
+    platform = platforms.judge(nodes, _pod_names(objects))
     begun = None
     running = None
     if everything:  # In files, no object has Helm's annotations, or shows who has applied it.
@@ -116,7 +116,8 @@ def plan(documents: Sequence[Document], *, everything: bool, stated: Stated = NO
     concerns_files = steps and not everything
     if not (is_installed or is_configured or concerns_files):
         return None
-    switches = [helm.CONFIRM] if losses else []
+    chart_asks = any(release and helm.needs_confirmation(release, speakers) for speakers, release in compared)
+    switches = [helm.CONFIRM] if losses or chart_asks else []
     certain = {entry.name for entry in steps if entry.section is Section.PREREQUISITE}
     switchable = [row for row in differences.DIFFERENCES if row.helm_switch]
     switches += (row.helm_switch for row in switchable if row.name in certain)
@@ -133,16 +134,11 @@ def _is_metallbs_speaker(document: Object) -> bool:
     return any(component.name == "speaker" and not component.ours for component in components([document]))
 
 
-def _pod_images(objects: Sequence[Object]) -> platforms.PodImages | None:
-    """Return each Pod's name and images; None without the marker PodList, which shows that all Pods were listed."""
+def _pod_names(objects: Sequence[Object]) -> list[str] | None:
+    """Return each Pod's name; None without the marker PodList, which shows that all Pods were listed."""
     if {"kind": "PodList"} not in objects:
         return None
-    pods = []
-    for pod in objects:
-        if pod.get("kind") == "Pod":
-            images = [at(container, "image", "") for container in objects_at(pod, "spec.containers")]
-            pods.append((reference(pod).name, images))
-    return pods
+    return [reference(pod).name for pod in objects if pod.get("kind") == "Pod"]
 
 
 def _delivery_steps(

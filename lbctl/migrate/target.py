@@ -38,8 +38,6 @@ class Target:
             yield "Open UDP port 17478 between the nodes, or failover is slower, and connections break when an IP moves."
             if self.platform.no_steering:
                 yield f"Only fast failover will work, because {self.platform.no_steering} ({WITHOUT_KUBE_PROXY})."
-            if self.platform.may_have_old_cilium:
-                yield f"Not checked: if Cilium 1.18 or older replaces kube-proxy, use the basic install ({WITHOUT_KUBE_PROXY})."
         else:
             yield f"This gives the basic install, whose outages are about as long as MetalLB's, because {self.obstacle}."
 

@@ -24,3 +24,11 @@ def _parsed(arguments: tuple[str, ...], namespace: str) -> Mapping[str, str]:
 def values_of(text: str) -> list[str]:
     """Split a flag's list of values; empty if it has a $variable, whose value is unknown."""
     return [] if "$" in text else text.replace(",", " ").split()
+
+
+def unwatched(flags: Mapping[str, str], flag: str, kind: str, namespace: str) -> tuple[str, str] | None:
+    """Return a message and the remedy if a flag limits the controller to other namespaces."""
+    watched = values_of(flags.get(flag, ""))
+    if watched and namespace not in watched:
+        return f"the controller watches only namespace {', '.join(watched)}", f"Change its --{flag}, or move the {kind}."
+    return None

@@ -8,14 +8,23 @@ from typing import Final
 
 from lbctl.facts.model import PodInfo
 from lbctl.routes import matching
-from lbctl.routes.flags import common_flags, values_of
-from lbctl.routes.model import Fit, HTTPRoute, Ingress, IngressRoute, PathMatch, Route, Rule
+from lbctl.routes.flags import common_flags, unwatched, values_of
+from lbctl.routes.model import CLASS_ANNOTATION, Fit, HTTPRoute, Ingress, IngressRoute, Named, PathMatch, Route, Rule
 from metallb_py.kube.objects import Service
 
 ROUTER: Final = "traefik.ingress.kubernetes.io/router"
 CRD_PROVIDER: Final = "providers.kubernetescrd"
 INGRESS_PROVIDER: Final = "providers.kubernetesingress"
+NGINX_PROVIDER: Final = "providers.kubernetesingressnginx"
+GATEWAY_PROVIDER: Final = "providers.kubernetesgateway"
 CROSS_NAMESPACE: Final = f"{CRD_PROVIDER}.allowcrossnamespace"
+_KNOWN_OPTIONS: Final = {
+    CRD_PROVIDER: "namespaces|ingressclass|allow(crossnamespace|emptyservices|externalnameservices)",
+    INGRESS_PROVIDER: "namespaces|ingressclass|allow(empty|externalname)services|ingressendpoint.*|strictprefixmatching",
+    NGINX_PROVIDER: "publishservice|publishstatusaddress|https?entrypoint",
+    GATEWAY_PROVIDER: "statusaddress.*|experimentalchannel",
+}
+"""A pattern for each provider's options that lbctl judges, or that drop no route. Any other is reported as not checked."""
 _INTERNAL_ENTRY_POINT: Final = "traefik"
 _STRICT_PREFIXES: Final = f"{INGRESS_PROVIDER}.strictprefixmatching"
 _LOWEST_PRIORITY: Final = -(2**31)
@@ -58,6 +67,20 @@ class Settings:
         is_named = any(f"{flag}.".startswith(f"{option}.") for flag in self._flags)
         return is_named and self._flags.get(option, "").lower() != "false"
 
+    def provider_of(self, route: Named) -> str:
+        """Return the provider that reads a route or a Gateway."""
+        if not isinstance(route, Ingress):
+            return CRD_PROVIDER if isinstance(route, IngressRoute) else GATEWAY_PROVIDER
+        if self.known and not self.is_on(NGINX_PROVIDER):
+            return INGRESS_PROVIDER
+        may_be_any_class = self.known and (self.is_on(f"{NGINX_PROVIDER}.ingressclass") or not self.is_on(INGRESS_PROVIDER))
+        return NGINX_PROVIDER if has_nginx_class(route) or may_be_any_class else INGRESS_PROVIDER
+
+    def unknown_flags(self, provider: str) -> list[str]:
+        """Return the flags of a provider that may make it drop a route."""
+        known = re.compile(rf"{provider}\.({_KNOWN_OPTIONS[provider]}|throttleduration)")
+        return [f"--{flag}" for flag in self._flags if flag.startswith(f"{provider}.") and not known.fullmatch(flag)]
+
     def entry_point_at(self, ports: Collection[int]) -> str:
         """Return the entry point on one of the Pods' ports; empty if none is known."""
         return next((name for name, port in self.ports.items() if port in ports), "")
@@ -65,7 +88,8 @@ class Settings:
     def entry_points_of(self, route: Ingress | IngressRoute) -> list[str]:
         """Return the entry points that a route names, or else the default ones."""
         defaults = [name for name in self.ports if self.is_on(f"entrypoints.{name}.asdefault")]
-        return named_entry_points(route) or defaults or [name for name in self.ports if name != _INTERNAL_ENTRY_POINT]
+        named = [name.lower() for name in _named_entry_points(route)]
+        return named or defaults or [name for name in self.ports if name != _INTERNAL_ENTRY_POINT]
 
     def middlewares_at(self, entry_point: str) -> list[str]:
         """Return the middlewares that an entry point adds to all its routes."""
@@ -91,49 +115,55 @@ class Settings:
         if scheme == "http" and asks_for_tls(route):
             return Fit.NO
         if not entry_point:
-            is_usual = not named_entry_points(route) and (scheme == "http" or asks_for_tls(route))
+            is_usual = not _named_entry_points(route) and (scheme == "http" or asks_for_tls(route))
             return Fit.YES if is_usual else Fit.MAYBE
         if has_nginx_class(route):
             return Fit.YES
         fit = Fit.of(entry_point in self.entry_points_of(route) and scheme == self.scheme_of(route, entry_point))
-        has_selector = isinstance(route, IngressRoute) and self.is_on(f"{CRD_PROVIDER}.labelselector")
+        has_selector = self.is_on(f"{self.provider_of(route)}.labelselector")
         return min(fit, Fit.MAYBE) if has_selector else fit
 
-    def obstacle(self, route: IngressRoute) -> tuple[str, str] | None:
-        """Return why an IngressRoute is not served, and the remedy."""
-        why_unread = self.why_unread(route.kind, route.namespace, is_old=route.is_in_old_group)
+    def obstacle(self, route: Ingress | IngressRoute) -> tuple[str, str] | None:
+        """Return why a route is not served, and the remedy."""
+        provider = self.provider_of(route)
+        if provider == NGINX_PROVIDER:
+            return None
+        is_old = isinstance(route, IngressRoute) and route.is_in_old_group
+        why_unread = self.why_unread(provider, route.kind, route.namespace, is_old=is_old)
         if why_unread or not self.known:
             return why_unread
-        own_class = self._flags.get(f"{CRD_PROVIDER}.ingressclass", "")
-        classes = values_of(own_class) if own_class else ["traefik", ""]
-        if classes and route.class_name not in classes:
-            advice = f"Annotate it with kubernetes.io/ingress.class: {classes[0]}, or change --{CRD_PROVIDER}.ingressclass."
-            return f"this Traefik takes only IngressRoutes of class {classes[0]}", advice
-        text = self.why_no_entry_point(route.entry_points)
-        return (text, "Correct spec.entryPoints.") if text else None
+        return self._other_class(route, provider) or self._no_entry_point(route)
 
-    def why_no_entry_point(self, wanted: Collection[str]) -> str:
-        """Return a message if none of these entry points exists. Their names are the only part of a flag whose case counts."""
+    def _other_class(self, route: Ingress | IngressRoute, provider: str) -> tuple[str, str] | None:
+        own_class = self._flags.get(f"{provider}.ingressclass", "")
+        classes = values_of(own_class)
+        if isinstance(route, IngressRoute) and not own_class:
+            classes = ["traefik", ""]
+        wanted = route.wanted_class if isinstance(route, Ingress) else route.class_name
+        if not classes or wanted in classes or route.addresses:
+            return None
+        field = "spec.ingressClassName" if isinstance(route, Ingress) else f"the annotation {CLASS_ANNOTATION}"
+        advice = f"Set {field} to {classes[0]}, or change --{provider}.ingressclass."
+        return f"this Traefik takes only routes of class {classes[0]}", advice
+
+    def _no_entry_point(self, route: Ingress | IngressRoute) -> tuple[str, str] | None:
+        """The names of entry points are the only part of a flag whose case counts."""
         names = (re.match(r"(?i)--entrypoints\.([^.=]+)", argument) for pod in self._pods for argument in pod.arguments)
         existing = {name[1] for name in names if name}
-        if self.known and existing and wanted and {*existing, _INTERNAL_ENTRY_POINT}.isdisjoint(wanted):
-            return f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}"
-        return ""
+        wanted = _named_entry_points(route)
+        if not existing or not wanted or {*existing, _INTERNAL_ENTRY_POINT}.intersection(wanted):
+            return None
+        field = f"the annotation {ROUTER}.entrypoints" if isinstance(route, Ingress) else "spec.entryPoints"
+        return f"Traefik has no entry point {', '.join(wanted)}; it has {', '.join(sorted(existing))}", f"Correct {field}."
 
-    def why_unread(self, kind: str, namespace: str, *, is_old: bool) -> tuple[str, str] | None:
-        """Return why one of its own custom resources is not read, and the remedy. `is_old` is about the API group."""
+    def why_unread(self, provider: str, kind: str, namespace: str, *, is_old: bool) -> tuple[str, str] | None:
+        """Return why a provider does not read an object, and the remedy. `is_old` is about the API group."""
         if is_old and self.version == 3:
-            return (
-                "Traefik 3 ignores the API group traefik.containo.us",
-                f"Create the {kind} with apiVersion: traefik.io/v1alpha1.",
-            )
-        if self.known and not self.is_on(CRD_PROVIDER):
-            return f"this Traefik reads no {kind}s", f"Start it with --{CRD_PROVIDER}."
-        watched = values_of(self._flags.get(f"{CRD_PROVIDER}.namespaces", ""))
-        if watched and namespace not in watched:
-            advice = f"Change its --{CRD_PROVIDER}.namespaces, or move the {kind}."
-            return f"the controller watches only namespace {', '.join(watched)}", advice
-        return None
+            advice = f"Create the {kind} with apiVersion: traefik.io/v1alpha1."
+            return "Traefik 3 ignores the API group traefik.containo.us", advice
+        if self.known and not self.is_on(provider):
+            return f"this Traefik reads no {kind}", f"Start it with --{provider}."
+        return unwatched(self._flags, f"{provider}.namespaces", kind, namespace)
 
     def mistake_in(self, rule: Rule) -> str:
         """Return what it is known to reject in the `match` of a rule."""
@@ -142,27 +172,31 @@ class Settings:
             return f"{rule.old_syntax}, which only Traefik 2 accepts"
         return rule.mistake
 
-    def doubts(self, route: IngressRoute) -> Iterator[str]:
-        """Yield what may keep it from serving an IngressRoute, which has no status that would tell."""
+    def doubts(self, route: Route) -> Iterator[str]:
+        """Yield what may keep it from serving a route. An IngressRoute has no status that would tell."""
+        yield from self.unknown_flags(self.provider_of(route))
+        if not isinstance(route, IngressRoute):
+            return
         if route.is_in_old_group and self.version is None:
             yield "whether this Traefik still reads traefik.containo.us"
-        if self.is_on(f"{CRD_PROVIDER}.labelselector"):
-            yield f"--{CRD_PROVIDER}.labelselector"
         if self.version == 2 or self._flags.get("core.defaultrulesyntax") == "v2":
             yield "a match in the syntax of Traefik 2"
         elif self.version is None:
             yield from (rule.old_syntax for rule in route.rules if rule.old_syntax)
 
-    def backend_obstacle(self, route: IngressRoute, service: Service) -> tuple[str, str] | None:
-        """Return why an IngressRoute may not use a Service, and the remedy."""
+    def backend_obstacle(self, route: Route, service: Service) -> tuple[str, str] | None:
+        """Return why a route may not use a Service, and the remedy."""
+        provider = self.provider_of(route)
+        if provider not in {CRD_PROVIDER, INGRESS_PROVIDER} or not self.is_on(provider):
+            return None
         needed = {}
         if service.metadata.namespace != route.namespace:
             needed["allowcrossnamespace"] = "in another namespace"
         if service.spec.type == "ExternalName":
             needed["allowexternalnameservices"] = "an ExternalName Service"
         for option, what in needed.items():
-            if self.is_on(CRD_PROVIDER) and not self.is_on(f"{CRD_PROVIDER}.{option}"):
-                return f"it is {what}, which this Traefik does not allow", f"Start Traefik with --{CRD_PROVIDER}.{option}=true."
+            if not self.is_on(f"{provider}.{option}"):
+                return f"it is {what}, which this Traefik does not allow", f"Start Traefik with --{provider}.{option}=true."
         return None
 
 
@@ -239,11 +273,10 @@ def has_nginx_class(route: Route) -> bool:
     return isinstance(route, Ingress) and "nginx" in route.wanted_class
 
 
-def named_entry_points(route: Ingress | IngressRoute) -> list[str]:
-    """Return the entry points that a route names, in lower case."""
+def _named_entry_points(route: Ingress | IngressRoute) -> list[str]:
     if isinstance(route, IngressRoute):
-        return [name.lower() for name in route.entry_points]
-    return values_of(route.annotations.get(f"{ROUTER}.entrypoints", "").lower())
+        return list(route.entry_points)
+    return values_of(route.annotations.get(f"{ROUTER}.entrypoints", ""))
 
 
 def asks_for_tls(route: Ingress | IngressRoute) -> bool:

@@ -64,6 +64,10 @@ spec:
       - name: bgp
         image: localhost/metallb-py:v0.15.0
         args: [bgp, /run/bgp/exabgp, /run/bgp/starter.sock]
+        lifecycle:  # Only the kubelet runs this. So the speaker does not take the end of its Pod for a shutdown of the host.
+          preStop: {exec: {command: [python3, -IS, -c, "import os; os.unlink('/run/bgp/starter.sock')"]}}
+        env:  # On this IP, its TCP port 17478 shows the other speakers that the node's containers run.
+        - {name: METALLB_ML_BIND_ADDR, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         resources:
           requests: {cpu: 10m, memory: 40Mi}
         securityContext:

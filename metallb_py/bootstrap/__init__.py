@@ -1,1 +1,1 @@
-"""What every program needs to start: its version, its flags, and fast imports. Imports nothing of ours."""
+"""What every program needs to start: its version, its flags, and lazy imports. Imports nothing of ours."""

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from metallb_py.kube.client import KubeClient
 from metallb_py.kube.errors import AlreadyExists, Conflict, Forbidden, KubeError, NotFound
-from metallb_py.kube.lease import Candidate, ClockReading, LeaseRecord, LeaseTiming, Probe, Put, Read, Rest, Wait
+from metallb_py.kube.lease import Candidate, ClockReading, LeaseRecord, LeaseTiming, Probe, Put, Read, Rests, Wait
 from metallb_py.kube.objects import RawObject
 from metallb_py.kube.rbac import is_rbac_ready
 from metallb_py.kube.resources import EVENTS, LEASES, Resource
@@ -112,7 +112,7 @@ class LeaderElector:
         if resource.kind in {LEASES.kind, EVENTS.kind}:
             return
         self.candidate.wants_to_write(self._clock())
-        while self.candidate.rest is not Rest.AWAKE:
+        while self.candidate.must_renew_first:
             self._write_wanted.set()
             self._step_taken.clear()
             await self._step_taken.wait()
@@ -151,7 +151,7 @@ class LeaderElector:
     async def _sleep(self, for_s: float) -> None:
         """Sleep until the next step is due."""
         leadership_left_s = self.candidate.remaining_s(self._clock())
-        if self.candidate.rest is Rest.RESTING:  # A write ends the rest early.
+        if isinstance(self.candidate.role, Rests):  # A write ends the rest early.
             self._write_wanted.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(for_s):

@@ -126,12 +126,71 @@ class Put(msgspec.Struct, frozen=True):
 Step = Wait | Read | Probe | Put
 
 
-class Rest(Enum):
-    """Whether a leader has let its Lease expire on purpose. It may write only while it is AWAKE."""
+class Follows(msgspec.Struct, frozen=True):
+    """The candidate does not hold the Lease."""
 
-    AWAKE = "it renews regularly, or does not lead"
-    RESTING = "it does not renew"
-    WAKING = "it waits for the first renewal after a rest"
+
+class Holds(msgspec.Struct, frozen=True):
+    """It renews regularly. Without a renewal, its term ends at `until`, on the `fast` clock."""
+
+    until: float
+
+
+class Rests(msgspec.Struct, frozen=True):
+    """It leads, but lets the Lease expire on purpose, so it must not write. It wakes at `until` at the latest."""
+
+    until: float
+
+
+class Wakes(msgspec.Struct, frozen=True):
+    """It leads, but must not write before its first renewal after a rest."""
+
+    since: float
+
+
+type Role = Follows | Holds | Rests | Wakes
+"""What a candidate does with the Lease.
+
+    role      event                                              next role
+    any       a write succeeds                                   Holds
+    any       a conflict, another holder, or release()           Follows
+    Holds     it is alone, and has written nothing for IDLE_S    Rests
+    Rests     it wants to write, is not alone, or REST_S pass    Wakes
+    Wakes     its requests fail for `renew_deadline_s`           Follows
+"""
+
+
+class _Duration:
+    """Chooses the timing of the next write: the configured one, or after a late renewal the extended one."""
+
+    def __init__(self, configured: LeaseTiming) -> None:
+        self._configured = configured
+        self._renewal_due_at = inf
+        """When the last renewal runs out, by the configured timing."""
+        self._extended_until = -inf
+
+    def timing_at(self, now: ClockReading) -> LeaseTiming:
+        """Return the timing to write now."""
+        self._extend_if_late(now)
+        return self._configured.extended() if now.slow < self._extended_until else self._configured
+
+    def renewed(self, sent: ClockReading, now: ClockReading) -> None:
+        """Record that a renewal begun at `sent` succeeded."""
+        self._extend_if_late(now)
+        self._renewal_due_at = sent.slow + self._configured.renew_deadline_s
+
+    def lost(self, now: ClockReading) -> None:
+        """Record that the Lease names another holder, or none."""
+        self._extend_if_late(now)
+        self.expect_no_renewal()
+
+    def expect_no_renewal(self) -> None:
+        """Stop counting the time since the last renewal as lateness."""
+        self._renewal_due_at = inf
+
+    def _extend_if_late(self, now: ClockReading) -> None:
+        if now.slow >= self._renewal_due_at:
+            self._extended_until = now.slow + EXTENDED_FOR_S
 
 
 class _Permission(Enum):
@@ -159,22 +218,23 @@ class Candidate:
     def __init__(self, identity: str, timing: LeaseTiming) -> None:
         self.identity = identity
         self.timing = timing
-        self.rest = Rest.AWAKE
+        self.role: Role = Follows()
+        self._duration = _Duration(timing)
+        self._busy_at = -inf
+        """When the process last wanted to write."""
+
+        # The Lease, as it was last read or written.
         self._record: LeaseRecord | None = None
         self._version: str | None = None
         self._seen_at: float | None = None  # When `_version` was first seen, on the `slow` clock.
-        self._must_read = True
-        self._until: float | None = None  # When the leadership ends without a renewal, on the `fast` clock.
+
         self._permission = _Permission.PRESUMED
         self._forbidden_since = 0.0
         """When the permission last ceased to be PRESUMED."""
+
+        # The next request.
         self._next_at = 0.0
-        self._busy_at = -inf
-        self._wake_at = inf
-        """When the last rest ended, or will end at the latest."""
-        self._renewal_due_at = inf
-        """When the last renewal runs out, by the configured timing."""
-        self._extended_until = -inf
+        self._must_read = True
 
     @property
     def holder(self) -> str:
@@ -186,24 +246,29 @@ class Candidate:
         """Whether it leads without a Lease, for lack of RBAC permission."""
         return self._permission is _Permission.MISSING
 
+    @property
+    def must_renew_first(self) -> bool:
+        """Whether it leads, but has let the Lease expire on purpose. A write must then wait for a renewal."""
+        return isinstance(self.role, Rests | Wakes)
+
     def leads(self, now: ClockReading) -> bool:
-        """Return whether this process may decide now. Ask immediately before every action, and see Rest for writes."""
-        return self.without_lease or self.rest is not Rest.AWAKE or self.remaining_s(now) > 0
+        """Return whether this process may decide now. Ask immediately before every action, and see `must_renew_first`."""
+        return self.without_lease or self.must_renew_first or self.remaining_s(now) > 0
 
     def wants_to_write(self, now: ClockReading) -> None:
         """Report that the process is about to write something. That ends a rest, and postpones the next one."""
         self._busy_at = now.slow
-        if self.rest is Rest.RESTING:
+        if isinstance(self.role, Rests):
             self._wake(now)
 
     def remaining_s(self, now: ClockReading) -> float:
         """Return how long it may continue without another renewal; 0 if it does not hold the Lease."""
-        return max(0.0, self._until - now.fast) if self._until is not None else 0.0
+        return max(0.0, self.role.until - now.fast) if isinstance(self.role, Holds) else 0.0
 
     def next(self, now: ClockReading, *, alone: bool = False) -> Step:
         """Return what to do now. `alone` says that no other candidate is known; safety does not depend on it."""
         self._follow_rest(now, alone=alone)
-        if self.rest is Rest.RESTING:
+        if isinstance(self.role, Rests):
             return Wait(self.timing.renew_s)
         if now.slow < self._next_at:
             return Wait(self._next_at - now.slow)
@@ -211,14 +276,14 @@ class Candidate:
             return Probe()
         if self._must_read:
             return Read()
-        timing = self._timing_at(now)
+        timing = self._duration.timing_at(now)
         if self._record is None:
             return Put(LeaseRecord(self.identity, timing.duration_s), None, acquires=True)
         if self._record.holder == self.identity:
-            if self._until is not None:  # A shorter duration counts as soon as it is stored, even if the response is lost.
-                self._until = min(self._until, now.fast + timing.renew_deadline_s)
+            if isinstance(self.role, Holds):  # A shorter duration counts as soon as it is stored, even if the response is lost.
+                self.role = Holds(until=min(self.role.until, now.fast + timing.renew_deadline_s))
             renewed = replace(self._record, duration_s=timing.duration_s)
-            is_same_term = self.rest is Rest.WAKING or self.remaining_s(now) > 0
+            is_same_term = isinstance(self.role, Wakes) or self.remaining_s(now) > 0
             return Put(renewed, self._version, acquires=not is_same_term)
         if self._is_free(now):
             taken = LeaseRecord(self.identity, timing.duration_s, transitions=self._record.transitions + 1)
@@ -229,34 +294,19 @@ class Candidate:
         return Wait(self._next_at - now.slow)
 
     def _follow_rest(self, now: ClockReading, *, alone: bool) -> None:
-        if self.rest is Rest.RESTING:
-            if not alone or now.slow >= self._wake_at:
+        if isinstance(self.role, Rests):
+            if not alone or now.slow >= self.role.until:
                 self._wake(now)
             return
         is_idle = now.slow - self._busy_at >= IDLE_S
         is_settled = self.remaining_s(now) > 0 and not self._must_read
         if alone and is_idle and is_settled:
-            self.rest = Rest.RESTING
-            self._wake_at = now.slow + REST_S
-            self._until = None
-            self._renewal_due_at = inf
+            self.role = Rests(until=now.slow + REST_S)
+            self._duration.expect_no_renewal()
 
     def _wake(self, now: ClockReading) -> None:
-        self.rest = Rest.WAKING
-        self._wake_at = now.slow
+        self.role = Wakes(since=now.slow)
         self._next_at = now.slow
-
-    def _timing_at(self, now: ClockReading) -> LeaseTiming:
-        self._extend_if_late(now)
-        return self.timing.extended() if now.slow < self._extended_until else self.timing
-
-    def _extend_if_late(self, now: ClockReading) -> None:
-        if now.slow >= self._renewal_due_at:
-            self._extended_until = now.slow + EXTENDED_FOR_S
-
-    def _stop_leading(self) -> None:
-        self._until = None
-        self.rest = Rest.AWAKE
 
     def _is_free(self, now: ClockReading) -> bool:
         if self._record is None or self._record.holder in {"", self.identity}:
@@ -271,9 +321,8 @@ class Candidate:
         self._version = version
         self._must_read = False
         if self.holder != self.identity:
-            self._stop_leading()
-            self._extend_if_late(now)
-            self._renewal_due_at = inf
+            self.role = Follows()
+            self._duration.lost(now)
         if not self._is_free(now):
             self._permission = _Permission.PRESUMED
 
@@ -281,19 +330,17 @@ class Candidate:
         """Report that a write begun at `sent` succeeded."""
         is_extended = record.duration_s > self.timing.duration_s
         timing = self.timing.extended() if is_extended else self.timing
-        self._extend_if_late(now)
-        self._renewal_due_at = sent.slow + self.timing.renew_deadline_s
-        self.rest = Rest.AWAKE
+        self._duration.renewed(sent, now)
+        self.role = Holds(until=sent.fast + timing.renew_deadline_s)
         self._record = record
         self._version = version
         self._seen_at = sent.slow
         self._permission = _Permission.PRESUMED
-        self._until = sent.fast + timing.renew_deadline_s
         self._next_at = sent.slow + self.timing.renew_s
 
     def refused(self) -> None:
         """Report a write conflict. The Lease is read again at once."""
-        self._stop_leading()
+        self.role = Follows()
         self._must_read = True
 
     def failed(self, now: ClockReading) -> None:
@@ -312,7 +359,8 @@ class Candidate:
         lacks_permission = is_rbac_ready or grace_expired
         if lacks_permission and self._is_free(now):
             self._permission = _Permission.MISSING
-            self.rest = Rest.AWAKE
+            if self.must_renew_first:  # No renewal can come, and none is needed.
+                self.role = Follows()
             self._next_at = now.slow + self.timing.renew_s
         elif not is_rbac_ready:
             self._permission = _Permission.PROBING
@@ -328,8 +376,8 @@ class Candidate:
 
     def _schedule_read(self, now: ClockReading) -> None:
         self._must_read = True
-        if self.rest is Rest.WAKING and now.slow - self._wake_at >= self.timing.renew_deadline_s:
-            self._stop_leading()
+        if isinstance(self.role, Wakes) and now.slow - self.role.since >= self.timing.renew_deadline_s:
+            self.role = Follows()
         remaining_s = self.remaining_s(now)
         pause_s = max(remaining_s / 4, SHORTEST_PAUSE_S) if remaining_s else self.timing.retry_s
         self._next_at = now.slow + min(self.timing.retry_s, pause_s)
@@ -339,7 +387,7 @@ class Candidate:
 
         Read the Lease before this call: the API server may have a renewal whose response never came.
         """
-        self._stop_leading()
+        self.role = Follows()
         if self._record is None or self._record.holder != self.identity:
             return None
         return Put(replace(self._record, holder="", duration_s=RELEASED_FOR_S), self._version, acquires=False)

@@ -337,6 +337,7 @@ class Container(ApiStruct, frozen=True, kw_only=True):
     """A container of a Pod."""
 
     image: str = ""
+    command: tuple[str, ...] | None = None
     args: tuple[str, ...] | None = None
 
 

@@ -41,7 +41,7 @@ class Store[T: KeyedObject]:
 
     def __init__(self) -> None:
         self.kind_removed = False
-        """Whether it is empty because the API server has stopped serving the kind."""
+        """Whether it is empty because the API server does not serve the kind, or denies an optional watch."""
         self.synced = False
         self._objects: dict[ObjectKey, T] = {}
         self._changed: set[ObjectKey] | None = None

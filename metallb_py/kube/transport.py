@@ -475,7 +475,7 @@ def _socket(address: Any) -> socket.socket:
 
 def _describe(error: BaseException) -> str:
     if isinstance(error, aiohttp.ClientConnectorError) and not isinstance(error, aiohttp.ClientConnectorCertificateError):
-        return str(error.os_error) or str(error)
+        return _describe(error.os_error)  # The text of `error` itself has the repr of an SSLContext.
     if isinstance(error, TimeoutError):
         return f"timed out {error}".rstrip()
     return str(error) or type(error).__name__

@@ -57,10 +57,11 @@ class PreviousStatus(Struct, kw_only=True):
 
 
 class LastStatus(Struct, kw_only=True):
-    """The IPs of a deleted Service that are not retained but handed out last, and for how long they have been free."""
+    """The IPs that a Service gave up, which are handed out last, and for how long they have been free."""
 
     addresses: Sequence[str]
     age_s: float
+    restricted_pool: str | None = None
 
 
 class ControllerPlan(Struct, kw_only=True):

@@ -6,7 +6,7 @@ and its reply is no conflict. conflict_detection.py sends the probes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import msgspec
@@ -19,17 +19,18 @@ SMALLEST_SUBNET: Final = 8
 """The size of a /29, which is the smallest subnet with room for a router, a node and a pool."""
 
 
-def control_addresses(address: IPAddress, pool: Pool) -> tuple[IPAddress, ...]:
+def control_addresses(address: IPAddress, pool: Pool, senders: Collection[IPAddress] = ()) -> tuple[IPAddress, ...]:
     """Return IPs that a proxy for `address` answers for too, but its owner probably does not.
 
     They are far apart, because a host with several IPs tends to have adjacent ones. They are the same for most IPs of a range,
-    which can then share the probes. If the range is too small, the IP's neighbors fill in.
+    which can then share the probes. If the range is too small, the IP's neighbors fill in. No proxy answers a request
+    for the sender's own IP, so `senders` are left out.
     """
     span = next(span for span in pool.ranges if address in span)
     in_range = [span.first + span.size * eighths // 8 for eighths in (7, 4, 2)]
     neighbors = [type(address)(int(address) ^ bits) for bits in (1, 2, 3)]
     candidates = dict.fromkeys(map(_host_address_near, in_range + neighbors))
-    controls = [control for control in candidates if control != address]
+    controls = [control for control in candidates if control != address and control not in senders]
     return tuple(controls[:CONTROL_COUNT])
 
 
@@ -55,9 +56,11 @@ class ControlProbes:
         self._interfaces: dict[IPAddress, frozenset[InterfaceName]] = {}
         """Where each control is being probed."""
 
-    def begin(self, result: ProbeResult, pool: Pool) -> Mapping[IPAddress, frozenset[InterfaceName]]:
+    def begin(
+        self, result: ProbeResult, pool: Pool, senders: Collection[IPAddress] = ()
+    ) -> Mapping[IPAddress, frozenset[InterfaceName]]:
         """Hold back a result, and return the controls to probe, each with its interfaces."""
-        controls = control_addresses(result.address, pool)
+        controls = control_addresses(result.address, pool, senders)
         self._checks[result.address] = _Check(result, set(controls), {reply.mac for reply in result.replies})
         interfaces = frozenset(reply.interface for reply in result.replies)
         for control in controls:

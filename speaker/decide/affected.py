@@ -13,7 +13,7 @@ import msgspec
 from config.model import NodeName
 from config.networks import Network
 from speaker.decide import election, penalties
-from speaker.decide.health import Stopping, agreed_rules
+from speaker.decide.health import agreed_rules
 from speaker.decide.peer_table import session_facts
 from speaker.decide.plan import NAMED_MAX, Decision
 from speaker.decide.world import Cluster, Service, TrafficPolicy
@@ -46,7 +46,7 @@ def compare(before: Cluster, after: Cluster, me: NodeName) -> NodeChanges:
         touched.update(name for name, node in after.nodes.items() if before.nodes.get(name) != node)
     demoted = penalties.demoted(before) | penalties.demoted(after)
     touched.update(name for name in demoted if before.health.get(name) != after.health.get(name))
-    touched.update(name for name, _ in _stopping_speakers(before) ^ _stopping_speakers(after))
+    touched.update(_stopping_speakers(before) ^ _stopping_speakers(after))
     touched.update(name for name, _ in _sessions(before) ^ _sessions(after))
     touched.update(before.may_advertise ^ after.may_advertise)
     touched.update(before.crashed ^ after.crashed)
@@ -97,8 +97,8 @@ def _lacking(node: NodeName, outside: Mapping[Network, frozenset[NodeName]]) -> 
     return {network for network, nodes in outside.items() if node in nodes}
 
 
-def _stopping_speakers(cluster: Cluster) -> set[tuple[NodeName, Stopping]]:
-    return {(node, health.restart.stopping) for node, health in cluster.health.items() if health.restart.is_away}
+def _stopping_speakers(cluster: Cluster) -> set[NodeName]:
+    return {node for node, health in cluster.health.items() if health.restart.is_away}
 
 
 def _sessions(cluster: Cluster) -> set[tuple[NodeName, object]]:

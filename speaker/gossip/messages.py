@@ -37,7 +37,7 @@ class HostState(StrEnum):
     """Whether a probed host is alive. If several speakers disagree, the value that comes first here counts."""
 
     ALIVE = "alive"
-    SILENT = "silent"
+    SILENT = "silent"  # Also if only its kernel answers; see HostProber.has_stopped().
     # Silent, but a firewall could be the cause: no live host answers except on the memberlist port.
     UNCONFIRMED = "unconfirmed"
     UNKNOWN = "unknown"  # Live members' hosts do not answer either.
@@ -69,20 +69,20 @@ class Vote(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="kind", ta
     marking: bool = False
 
 
-type SharedSample = tuple[str, bool, bool]
-"""A Pod's Sample (steering/avoidance/replaceable/workload_samples.py), as (name of its nature, has_owner, is_stateless)."""
+type SharedSample = tuple[str, bool, bool, str, bool]
+"""A Pod's Sample (steering/avoidance/replaceable/workload_samples.py), as a tuple with the name of its nature."""
 type SharedSamples = Mapping[ServiceKey, Mapping[str, SharedSample]]
 """The samples of some Services, each by the name of its Pod."""
 
 
-class SamplesQuery(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads-query/v1"):
+class SamplesQuery(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads-query/v2"):
     """A query from `node` for the recipient's samples of these Services."""
 
     node: NodeName
     services: list[ServiceKey]
 
 
-class SamplesAnswer(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads/v1"):
+class SamplesAnswer(msgspec.Struct, frozen=True, tag_field="kind", tag="lb.metallb-py.io/workloads/v2"):
     """The answer to a SamplesQuery: the requested samples, as far as the sender has them."""
 
     samples: SharedSamples

@@ -115,7 +115,8 @@ class SpeakerInfos:
         if lost_us and before is not None:  # A member's first message may be about this speaker's predecessor.
             on_declared_dead()
         newcomer = before is None and info.node not in self.present_at_start
-        if info.announcing and (returns or lost_us or newcomer):
+        found_us = had_lost_us and self._peers.me not in info.lost  # A node that could only receive announced in vain before.
+        if info.announcing and (returns or lost_us or found_us or newcomer):
             self.healed_partitions += 1
         return info.announcing and (appears or lost_us)
 

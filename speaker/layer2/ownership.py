@@ -124,6 +124,10 @@ class Ownership:
         """Return the IPs that this node replies for, with their interfaces, including those being handed over."""
         return self._engine.owned()
 
+    def resolved_off_subnet(self) -> set[IPAddress]:
+        """Return the owned IPs that a host has asked for, although they are outside the subnets of its link."""
+        return self._engine.resolved_off_subnet()
+
     def settled(self) -> frozenset[IPAddress]:
         """Return the IPs that this node announces, without those that are moving to another node."""
         return frozenset(self._engine.owned().keys() - self.handover.successors.keys())

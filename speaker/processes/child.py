@@ -96,6 +96,9 @@ class Programs(Protocol):
     def child(self) -> AbstractAsyncContextManager[Program]:
         """Return a context manager with a child process that can be started, and is killed on exit."""
 
+    def has_sidecar(self) -> bool:
+        """Return whether a sidecar starts the children. After SIGTERM, it makes child() raise LostError."""
+
 
 class Child:
     """One child process, from before it starts until it exits."""
@@ -236,6 +239,10 @@ class Spawner(msgspec.Struct, frozen=True):
                     yield child
                 finally:
                     await child.end()
+
+    def has_sidecar(self) -> bool:
+        """Return whether the sidecar's socket exists. It outlasts the sidecar, unless the kubelet runs its preStop hook."""
+        return self.at is not None and self.at.exists()
 
     @asynccontextmanager
     async def _connected(self, stderr: socket.socket) -> AsyncIterator[socket.socket]:

@@ -7,6 +7,9 @@ imported, so that it stays small and starts quickly. Messages and flags call it 
 Each connection (SOCK_SEQPACKET) belongs to one child. A request is a word with file descriptors (SCM_RIGHTS); see REQUESTS. The
 only response is the child's exit status. The child is killed when the connection is shut down or lost, and by the kernel when
 this process dies. An unknown request closes the connection.
+
+The sidecar is also the witness of its node's containers: it ends with them, but not with the speaker or the kubelet. Its own
+speaker asks it at SOCKET, and the others at WITNESS_PORT.
 """
 
 # pathlib and typing would add a third to this process's memory.
@@ -38,6 +41,8 @@ GO = b"go"
 DONE = b"done"
 CONFIGURATION = "exabgp.conf"
 NOT_STARTED = 127
+WITNESS_PORT = 17478
+"""The TCP port that the sidecar holds open on the node's IP. It closes each connection unread."""
 READ_TIMEOUT_S = 5.0
 """Timeout of each read of the configuration. No other client is served meanwhile."""
 ENVIRONMENT = {
@@ -79,6 +84,7 @@ class _Server:
         self._exabgp = _ExaBgp(folder)
         self._listening: socket.socket | None = None
         """The listening socket; None unless this process accepts new connections."""
+        self._witness: socket.socket | None = None
         self._connections: list[socket.socket] = []
         """The open connections, the oldest first."""
         self._running: dict[socket.socket, int] = {}
@@ -89,9 +95,10 @@ class _Server:
         self._connections.append(speaker)
         self._serve()
 
-    def serve_all(self, listening: socket.socket) -> None:
+    def serve_all(self, listening: socket.socket, witness: socket.socket | None) -> None:
         """Serve all that connect, until SIGTERM has been received and none is connected."""
         self._listening = listening
+        self._witness = witness
         self._serve()
 
     @property
@@ -108,13 +115,15 @@ class _Server:
                     self._handle_connection(speaker)
             if self._listening is not None and self._listening in ready:
                 self._accept(self._listening)
+            if self._witness is not None and self._witness in ready:
+                with contextlib.suppress(OSError):
+                    connection, _ = self._witness.accept()
+                    connection.close()
 
     def _wait(self) -> list[socket.socket]:
         """Return the sockets that have something to read."""
-        watched = [*self._connections, self._signals]
-        if self._listening is not None:
-            watched.append(self._listening)
-        ready, _, _ = select.select(watched, [], [])
+        watched = [*self._connections, self._signals, self._listening, self._witness]
+        ready, _, _ = select.select(list(filter(None, watched)), [], [])
         return ready
 
     def _accept(self, listening: socket.socket) -> None:
@@ -307,6 +316,17 @@ def _is_authorized(speaker: socket.socket) -> bool:
     return user in {0, os.geteuid()}
 
 
+def _open_witness_port(address: str) -> socket.socket | None:
+    """Listen at WITNESS_PORT. BGP works without it, so a failure is only reported."""
+    try:
+        witness = socket.create_server((address, WITNESS_PORT), family=socket.AF_INET6 if ":" in address else socket.AF_INET)
+    except OSError as error:
+        os.write(2, f"cannot listen on TCP port {WITNESS_PORT}: {error.strerror}\n".encode())
+        return None
+    witness.setblocking(False)
+    return witness
+
+
 def main(folder: str, at: str = "") -> None:
     """Serve all connections to the socket `at`, or only the one at standard input."""
     os.chdir(ROOT)
@@ -316,6 +336,8 @@ def main(folder: str, at: str = "") -> None:
     from metallb_py.bootstrap.sockets import require_sockets  # noqa: PLC0415 - Only the sidecar has our packages on its path.
 
     require_sockets("bgp")
+    node_ip = os.environ.get("METALLB_ML_BIND_ADDR")
+    witness = _open_witness_port(node_ip) if node_ip else None
     new = _temporary_name(at)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listening:
         before = os.umask(0)  # Root without capabilities needs the permission to connect.
@@ -323,7 +345,7 @@ def main(folder: str, at: str = "") -> None:
         os.umask(before)
         listening.listen()
         os.rename(new, at)  # From now on speakers can find it.
-        _Server(folder).serve_all(listening)
+        _Server(folder).serve_all(listening, witness)
 
 
 if __name__ == "__main__":

@@ -116,7 +116,7 @@ class ProbeApi:
         if waiting is None:
             waiting = asyncio.get_running_loop().create_future()
             self._waiting[request.address] = waiting
-            self._prober.probe(request.address, (request.interface,), request.source)
+            self._prober.probe(request.address, (request.interface,), {request.interface: request.source})
         return await asyncio.shield(waiting)
 
     def _on_result(self, result: ProbeResult) -> None:

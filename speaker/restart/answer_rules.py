@@ -21,6 +21,8 @@ KIND: Final = Kind(
 )
 UNCLAIMED: Final = "unclaimed"
 """The set of the IPs that no other host has claimed. It holds hashes, since nft 1.0.6 has no name for an NDP target."""
+PROXY_STARTING: Final = "proxy-starting"
+"""An empty chain. It tells the next speaker that this one was still waiting for the Service proxy's first rules."""
 
 _ARP_SENDER: Final = f"jhash arp saddr ip mod {MODULUS} seed 1"
 _ARP_TARGET: Final = f"jhash arp daddr ip mod {MODULUS} seed 1"
@@ -46,13 +48,13 @@ def group_anchor(address: IPAddress) -> IPv6Address:
     return _GROUP_ANCHORS + (int(address) & 0xFFFFFF)
 
 
-def render(ips_by_link: Mapping[Link, Collection[IPAddress]]) -> Ruleset:
+def render(ips_by_link: Mapping[Link, Collection[IPAddress]], *, proxy_starting: bool) -> Ruleset:
     """Return the table that answers for these IPs on each interface.
 
     The chains hook into the interfaces that the speaker answers on, so a bridge, bond or VLAN has already done its part.
     """
     own_macs = literal({link.mac.hex(":") for link in ips_by_link})
-    chains = {}
+    chains: dict[str, list[str]] = {PROXY_STARTING: []} if proxy_starting else {}
     hooks = {}
     for link, addresses in ips_by_link.items():
         name = f"at-{link.index}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from enum import StrEnum
 from typing import Final
@@ -13,6 +13,7 @@ from metallb_py.kube.errors import Forbidden, KubeError, NotFound, Unauthorized
 from metallb_py.kube.resources import PODS
 from speaker.health.service_proxy.kube_proxy import Result
 from speaker.health.service_proxy.proxy_client import ProxyClient
+from speaker.processes.child import LostError, Programs
 
 POD_READ_TIMEOUT_S: Final = 0.7
 """The timeout for reading this speaker's Pod.
@@ -20,13 +21,12 @@ POD_READ_TIMEOUT_S: Final = 0.7
 The API server may be shutting down too, and the routes should be gone within 2 s.
 """
 ALL_TOLD_S: Final = 2.5
-"""How long to watch whether kube-proxy stops too. A speaker that is stopped alone takes this long to exit.
+"""The time within which a shutdown sends SIGTERM to all containers. systemd needs 0.1 s for a few.
 
-systemd tells all containers to stop within 0.1 s. But a k3s server runs kube-proxy in its own process, which first waits for
-its datastore for up to 2 s.
+A speaker that is stopped alone takes this long to exit.
 """
-PROXY_EXITS_S: Final = 4.0
-"""kubeadm's kube-proxy has no CPU request. On a busy host it hangs for a second or more before its port closes."""
+UNINSTALL_S: Final = 4.0
+"""How long after the DaemonSet an uninstall may delete the speaker's permissions. The Pod's grace period is 10 s."""
 POLL_S: Final = 0.05
 
 
@@ -43,7 +43,7 @@ class Departure(StrEnum):
     POD_DELETED = "podDeleted"
     """A rollout or an uninstall."""
     POD_STAYS = "podStays"
-    """A failed liveness probe, or a host that shuts down without telling Kubernetes. See proxy_stops_too()."""
+    """A failed liveness probe, or a host that shuts down without telling Kubernetes. See others_stop_too()."""
     NODE_LEAVES = "nodeLeaves"
     """The Node is shutting down, being deleted or tainted for removal."""
     NO_POD = "noPod"
@@ -70,34 +70,49 @@ async def find_departure(
     return Departure.POD_DELETED if deletion_seen() else Departure.POD_STAYS
 
 
-async def proxy_stops_too(proxy: ProxyClient) -> bool:
-    """Return whether kube-proxy stops together with this speaker, which tells a shutdown from a failed liveness probe.
+async def others_stop_too(programs: Programs, proxy: ProxyClient) -> bool:
+    """Return whether other containers stop together with this speaker, which tells a shutdown from a failed liveness probe.
 
-    A kube-proxy that happens to restart looks the same. The kubelet could tell them apart, but it may outlast a real shutdown.
+    The sidecar is asked, because it reacts at once, and no restart of the kubelet or k3s affects it. A Pod without one has to
+    ask kube-proxy, which a k3s server keeps running for longer than ALL_TOLD_S. So has a Pod that the kubelet stops, which may
+    be deleted although the API server has not confirmed that.
     """
+
+    async def is_stopping() -> bool:
+        if not programs.has_sidecar():
+            return await proxy.get_healthz() is Result.REFUSED
+        with suppress(LostError):
+            async with programs.child():  # Its end waits for the sidecar, so one that lacks CPU refuses the next time.
+                return False
+        return programs.has_sidecar()  # The kubelet may have stopped it just now.
+
     loop = asyncio.get_running_loop()
     all_told_at = loop.time() + ALL_TOLD_S
-    with suppress(TimeoutError):
-        async with asyncio.timeout(PROXY_EXITS_S):
-            while True:
-                asked_at = loop.time()
-                result = await proxy.get_healthz()
-                if result is Result.REFUSED:
-                    return True
-                has_answered = result not in {Result.TIMEOUT, Result.FILTERED}
-                if has_answered and asked_at >= all_told_at:
-                    return False
-                await asyncio.sleep(POLL_S)
-    return False
+    while loop.time() < all_told_at:
+        if await is_stopping():
+            return True
+        await asyncio.sleep(POLL_S)
+    return await is_stopping()
 
 
-async def has_lost_permissions(client: KubeClient, namespace: str, pod_name: str) -> bool:
-    """Return whether the API server refuses this speaker. On the only node, nothing else tells an uninstall from a rollout."""
-    try:
-        async with asyncio.timeout(POD_READ_TIMEOUT_S):
-            await client.get(PODS, pod_name, namespace)
-    except (KubeError, TimeoutError) as error:
-        return isinstance(error, Forbidden | Unauthorized)
+async def is_uninstall(
+    client: KubeClient, namespace: str, pod_name: str, other_pods: Callable[[], Collection[object]], *, waits: bool
+) -> bool:
+    """Return whether the API server refuses this speaker and no other speaker Pod remains, now or soon.
+
+    Either alone also occurs in a restart: an API server that has just started refuses, and a user may delete all Pods.
+    """
+    with suppress(KubeError, TimeoutError):
+        async with asyncio.timeout(UNINSTALL_S):
+            try:
+                await client.get(PODS, pod_name, namespace)
+                while waits and not other_pods():
+                    await asyncio.sleep(UNINSTALL_S / 20)
+                    await client.get(PODS, pod_name, namespace)
+            except Forbidden, Unauthorized:
+                while other_pods():  # noqa: ASYNC110 - In a large cluster, deleting them takes seconds.
+                    await asyncio.sleep(POLL_S)
+                return True
     return False
 
 

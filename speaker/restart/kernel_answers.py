@@ -38,13 +38,13 @@ class KernelAnswers:
             await asyncio.sleep(POLL_S)
         self._publish(await self.remove())
 
-    async def start(self, ips_by_link: Mapping[Link, Collection[IPAddress]]) -> None:
+    async def start(self, ips_by_link: Mapping[Link, Collection[IPAddress]], *, proxy_starting: bool) -> None:
         """Have the kernel answer for these IPs, for REPLACEMENT_S. Without any, a previous speaker's table stays."""
         if not ips_by_link:
             return
         try:
             await self._table.load(Ruleset())  # A set that exists would keep its size and its old timeouts.
-            await self._table.load(answer_rules.render(ips_by_link))
+            await self._table.load(answer_rules.render(ips_by_link, proxy_starting=proxy_starting))
             for link, addresses in ips_by_link.items():
                 self._stay_in_groups(link, addresses)
         except OSError as error:

@@ -21,7 +21,9 @@ from speaker.return_path.marks import Marks, for_connections
 from speaker.return_path.paths import ReturnPath
 
 KIND: Final = Kind("inet", port=17476, lease_s=10, hook="type filter hook prerouting priority -310", name="metallb-py-replies")
-"""The table of the return paths. Its rules outlast the speaker: the lease is renewed only to notice a deleted table."""
+"""The table of the return paths. Its own lease is renewed only to notice a deleted table."""
+MARKING_LEASE_S: Final = 190 * 60
+"""How long the rules outlast the last speaker: as long as the tunnel, through which the node may still get packets."""
 
 _ICMP: Final = {4: 1, 6: 58}
 _HOOKS: Final = {  # A chain that gets another priority needs another name.
@@ -56,11 +58,11 @@ def marking(paths: Collection[ReturnPath], host: HostSetup) -> Ruleset:
     """
     if not paths:
         return Ruleset()
-    chains: dict[str, list[str]] = {name: [] for name in _HOOKS}
+    chains: dict[str, list[str]] = {name: ["meta mark & 0 != @marking accept"] for name in _HOOKS}
     for path in paths:
         for chain, rule in _marking(path, host):
             chains[chain].append(f"meta nfproto ipv{path.gateway.version} {rule}")
-    return Ruleset(chains, _HOOKS)
+    return Ruleset(chains, _HOOKS, leases={"marking": MARKING_LEASE_S})
 
 
 def _marking(path: ReturnPath, host: HostSetup) -> Iterator[tuple[str, str]]:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from config.model import IPAddress
 from metallb_py.kernel.host import HostKernel
+from metallb_py.kernel.netfilter.program import ProgramError
 from metallb_py.kernel.netfilter.ruleset import Ruleset
 from metallb_py.kernel.netlink.vxlan import arrival_mac
 from speaker.decide.health import NO_GUARD, guard_id
@@ -28,7 +29,10 @@ BATCH_S: Final = 0.5
 
 
 class Guard:
-    """Owns the guard's table. Keep `job` running. `publish` gets the guard_id() of the loaded rules, or NO_GUARD."""
+    """Owns the guard's table. Keep `job` running, and wake it after each snapshot.
+
+    `publish` gets the guard_id() of the loaded rules, or NO_GUARD.
+    """
 
     def __init__(self, observer: Observer, links: LinkWatch, host: HostKernel, publish: Callable[[int], None]) -> None:
         self.job = Job("load the guard's nftables table", self._update, lambda: None)
@@ -40,7 +44,7 @@ class Guard:
         self._rules: Ruleset | None = None
         """The loaded rules, without the sets' elements, which are the keys of `_ips`; None if the table must be reloaded."""
         self._ips: Mapping[IPAddress, object] = {}
-        observer.listeners.append(lambda _: self.job.wake.set())
+        self._can_refuse = True
 
     async def _update(self) -> float | None:
         world = self._observer.world
@@ -66,7 +70,10 @@ class Guard:
         macs += [arrival_mac(link.index) for link in world.links]  # For what comes out of the tunnel.
         rules = guard_rules.render(world.cluster.config, world.links, own, macs)
         if self._rules is None:
-            await self._table.check(rules)
+            self._can_refuse = await self._accepts(rules)
+        if not self._can_refuse:
+            rules = guard_rules.without_refusals(rules)
+        if self._rules is None:
             await self._table.load(replace(rules, elements=guard_rules.elements(world.sharers), refilled=rules.sets))
             self._ips = world.sharers
         elif rules != self._rules:
@@ -74,6 +81,15 @@ class Guard:
         self._rules = rules
         self._inputs = inputs
         self._publish(guard_id(world.cluster.config))
+
+    async def _accepts(self, rules: Ruleset) -> bool:
+        """Return whether the kernel accepts all the rules. Raise OSError if it does not even without the refusals."""
+        try:
+            await self._table.check(rules)
+        except ProgramError:
+            await self._table.check(guard_rules.without_refusals(rules))
+            return False
+        return True
 
     async def _update_ips(self, ips: Mapping[IPAddress, object]) -> None:
         if ips is self._ips:

@@ -1,19 +1,21 @@
 """Renders the guard: rules that stop a received packet from making this node send with a source IP that is not its own. Pure.
 
     the packet                                       without these rules                       with them
-    for an external IP, and no proxy translates it   is routed on with its sender's IP         is dropped
+    for an external IP, and no proxy translates it   is routed on with its sender's IP         is dropped, or TCP is refused
     a forwarding check                               is answered from the external IP          is answered from the node's IP
     a trace (a test packet with TTL 1)               gets Time Exceeded from the external IP   gets no answer
 
 A false drop is worse than a stray packet. So a client's packet is dropped only if a Service has its IP, and if it would go from
 an uplink back to an uplink. That spares the rest of a pool, what Pods and virtual machines send or get, and what a bridge only
-passes through. Checks and traces are recognized by their headers, so the rules keep no state.
+passes through. Checks and traces are recognized by their headers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
+
+from msgspec.structs import replace
 
 from config.model import Config, InterfaceAddress, IPAddress
 from metallb_py.kernel.netfilter.ruleset import EXPIRED, Kind, Ruleset, literal
@@ -27,10 +29,20 @@ KIND: Final = Kind(
 )
 SETS: Final = {4: "ips4", 6: "ips6"}
 """The sets of the Services' external IPs."""
+REFUSE_AFTER_MS: Final = 2500
+"""A SYN is refused only when it is repeated after this time, as it is at 3 s. Until then, kube-proxy may yet open the port."""
+REFUSALS_PER_S: Final = 100
 
+_SYN_SETS: Final = {
+    "new-syns": f"typeof tcp sequence; flags dynamic, timeout; timeout {REFUSE_AFTER_MS}ms; size 4096",
+    "known-syns": "typeof tcp sequence; flags dynamic, timeout; timeout 10s; size 4096",
+}
+_RATE_LIMIT: Final = f"limit rate {REFUSALS_PER_S}/second burst {REFUSALS_PER_S} packets"
+_SYN: Final = "tcp flags & (syn | ack | rst) == syn"
 _HOOKS: Final = {
     "input": "type filter hook input priority -10",
     "forward": "type filter hook forward priority -10",
+    "late": "type filter hook forward priority 10",  # What kube-proxy or a firewall drops must stay unanswered.
     "postrouting": "type filter hook postrouting priority 110",  # After the proxy has restored the external IP.
 }
 _IP: Final = {4: "ip", 6: "ip6"}
@@ -50,6 +62,14 @@ def render(config: Config, links: Collection[Link], own: Collection[InterfaceAdd
     """
     chains: dict[str, list[str]] = {name: [] for name in _HOOKS}
     chains["test"] = [EXPIRED, f"tcp sport {trace.SOURCE_PORT} drop", f"{_CHECK} drop"]
+    chains["closed"] = [  # Only a SYN is refused: any other segment may be a late one of a healthy connection.
+        f"{_SYN} tcp sequence @new-syns drop",
+        f"{_SYN} tcp sequence @known-syns {_RATE_LIMIT} accept",  # On to the chain "late".
+        f"{_SYN} add @new-syns {{ tcp sequence }} add @known-syns {{ tcp sequence }}",
+        "drop",
+    ]
+    # A reset, because the kernel holds back ICMP errors for a client to which it has just sent a redirect.
+    chains["refuse"] = ["meta l4proto tcp reject with tcp reset"]
     ranges = [span for pool in config.pools.values() for span in pool.ranges]
     for version, ip in _IP.items():
         # A Pod in the host's network would answer a trace, and the node itself the SYN that opens firewalls for a check.
@@ -58,11 +78,18 @@ def render(config: Config, links: Collection[Link], own: Collection[InterfaceAdd
         if not pools:
             continue
         chains["forward"].append(f"{ip} daddr {literal(pools)} goto transit{version}")
+        chains["late"].append(f"{ip} daddr {literal(pools)} {_SYN} tcp sequence @known-syns goto late-transit{version}")
         chains["postrouting"].append(f"{ip} saddr {literal(pools)} goto answer{version}")
-        chains[f"transit{version}"] = _transit(version, config, links, macs)
+        chains[f"transit{version}"] = _transit(version, config, links, macs, "closed")
+        chains[f"late-transit{version}"] = _transit(version, config, links, macs, "refuse")
         chains[f"answer{version}"] = _answer(version, own)
     sets = {name: f"typeof {_IP[version]} daddr" for version, name in SETS.items()}
-    return Ruleset(chains, _HOOKS, sets)
+    return Ruleset(chains, _HOOKS, sets | _SYN_SETS)
+
+
+def without_refusals(rules: Ruleset) -> Ruleset:
+    """Return the table for a kernel that lacks nft_limit or nft_reject_inet. It drops all packets for a closed port."""
+    return replace(rules, chains={**rules.chains, "closed": ["drop"], "refuse": ["drop"]})
 
 
 def elements(addresses: Collection[IPAddress]) -> Mapping[str, list[IPAddress]]:
@@ -70,8 +97,8 @@ def elements(addresses: Collection[IPAddress]) -> Mapping[str, list[IPAddress]]:
     return {name: [address for address in addresses if address.version == version] for version, name in SETS.items()}
 
 
-def _transit(version: int, config: Config, links: Collection[Link], macs: Collection[bytes]) -> list[str]:
-    """Return the rules for a packet to a pool's IP that the kernel is about to route on."""
+def _transit(version: int, config: Config, links: Collection[Link], macs: Collection[bytes], target: str) -> list[str]:
+    """Return the rules for a packet to a pool's IP that the kernel is about to route on. A stray one goes to `target`."""
     ip = _IP[version]
     rules = [EXPIRED, "ct status dnat accept"]  # An endpoint may have an IP of a pool too.
     uplinks = [link for link in links if _is_uplink(link, config)]
@@ -79,12 +106,12 @@ def _transit(version: int, config: Config, links: Collection[Link], macs: Collec
         own_macs = literal({mac.hex(":") for mac in macs})
         rules.append(f'meta iifkind "bridge" ether daddr != {own_macs} accept')
     rules += [f"{_CHECK} drop", f"{ip} daddr != @{SETS[version]} accept"]
-    rules += [f'iifname "{link.name}" oifname "{link.name}" drop' for link in uplinks]
+    rules += [f'iifname "{link.name}" oifname "{link.name}" goto {target}' for link in uplinks]
     if len(uplinks) > 1:
         # A node may be the router to the segment on which another node announces the IP.
         for link in uplinks:
             rules += [f'oifname "{link.name}" {ip} daddr {subnet} accept' for subnet in link.subnets_of(version)]
-        rules.append(f"iifname {_names(uplinks)} oifname {_names(uplinks)} drop")
+        rules.append(f"iifname {_names(uplinks)} oifname {_names(uplinks)} goto {target}")
     return rules
 
 

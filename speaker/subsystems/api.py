@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from config import ignored_advertisements
 from config.kinds.service_l2_status import LABEL_NODE
 from config.problem import Problem
 from metallb_py.kube import configuration_state, resources
@@ -173,6 +174,8 @@ class ApiSubsystem:
 
     def report_problems(self, problems: Sequence[Problem]) -> None:
         """Publish the configuration problems of this node in its ConfigurationState and as Events."""
+        ignored = ignored_advertisements.find(self.observer.compiled)
+        self.state.annotate({ignored_advertisements.ANNOTATION: ",".join(ignored) or None})
         self.state.report(problems)
         self.l2_status.problems(problems, self.stores.configuration_object)
 

@@ -1,4 +1,4 @@
-"""Tells readiness.py which BGP sessions a new speaker still lacks, and which of them must stop the rollout."""
+"""Tells readiness.py which BGP sessions a new speaker still lacks, and which losses must stop the rollout."""
 
 from __future__ import annotations
 
@@ -6,38 +6,41 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
-from config import bgp_sessions
+from config import bgp_sessions, ignored_advertisements
 from config.kinds.configuration_state import LABEL_NODE_NAME
-from config.model import PeerName
+from config.model import NodeName, PeerName
 from metallb_py.kube.configuration_state import STATES
-from metallb_py.kube.errors import KubeError
+from metallb_py.kube.errors import KubeError, NotFound
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.reasons import describe_down_reason
 from speaker.bgp.peers.neighbors import NO_ROUTER
-from speaker.health.sessions.lost_sessions import OtherSession, SessionHistory, had_any_session, missing_sessions, why_lost
+from speaker.health.sessions.lost_sessions import OtherSession, had_any_session, missing_sessions, why_lost
 from speaker.inputs.observe import Observer
 from speaker.subsystems.context import Context
+from speaker.subsystems.membership import MembershipSubsystem
 
 READ_INTERVAL_S: Final = 10.0
 _FROM_WATCH_CACHE: Final = "0"  # The resource version that accepts any state of the API server's cache.
 _NO_CONFIGURATION: Final = "waiting for the BGP configuration"
-_OTHERS_UNKNOWN: Final = "reading the BGP sessions of the other speakers"
+_OTHERS_UNKNOWN: Final = "reading the ConfigurationStates of the other speakers"
 
 
 class BgpReadiness:
-    """The BGP part of the readiness check: which sessions a new speaker still lacks, or has lost.
+    """The part of the readiness check about which BGP sessions a new speaker lacks, and which advertisements it has lost.
 
     Keep run() running.
-    The other speakers publish their sessions in their ConfigurationStates. Those are read only while a session may be lost, so
-    an ordinary start costs no request.
+    The other speakers publish both in their ConfigurationStates. Those are read only while something may be lost, so an
+    ordinary start costs no request.
     """
 
-    def __init__(self, context: Context, observer: Observer, announcer: Announcer, history: SessionHistory) -> None:
+    def __init__(self, context: Context, observer: Observer, announcer: Announcer, membership: MembershipSubsystem) -> None:
         self._context = context
         self._observer = observer
         self._announcer = announcer
-        self._history = history
-        self._others: set[OtherSession] | None = None
+        self._membership = membership
+        self._history = membership.health.sessions
+        self._others: Mapping[NodeName, Mapping[str, str]] | None = None
+        """The annotations of the other live speakers' ConfigurationStates, as last read."""
         self._others_wanted = asyncio.Event()
         self._logged = ""
 
@@ -52,12 +55,13 @@ class BgpReadiness:
         return f"waiting for BGP sessions: {', '.join(waiting)}" if waiting else ""
 
     def lost(self) -> str:
-        """Return a message if this new speaker has lost a BGP session, which must stop the rollout.
+        """Return a message if this new speaker has lost a BGP session or an advertisement, which must stop the rollout.
 
         An empty string makes the speaker Ready.
         """
         is_configured = self._observer.stores.bgp_known
         reason = self._lost_sessions() if is_configured else self._lost_configuration()
+        reason = reason or self._lost_advertisements()
         if reason not in {"", _OTHERS_UNKNOWN, self._logged}:
             self._logged = reason
             self._context.log.warning("speaker_not_ready", reason=reason, consequence="a rollout stops at this node")
@@ -65,6 +69,21 @@ class BgpReadiness:
             self._history.became_ready()
             self._context.dirty.set()
         return reason
+
+    def _lost_advertisements(self) -> str:
+        """Return the error of an advertisement that this speaker ignores, while an old one may keep its last valid version."""
+        ignored = ignored_advertisements.find(self._observer.compiled)
+        old_nodes = self._membership.nodes_with_old_pods()
+        if not ignored or not old_nodes:
+            return ""
+        self._others_wanted.set()
+        if self._others is None:
+            return _OTHERS_UNKNOWN
+        published = [self._others.get(node, {}).get(ignored_advertisements.ANNOTATION, "") for node in old_nodes]
+        for name, error in ignored.items():
+            if any(name not in names.split(",") for names in published):
+                return f"ignores an advertisement that old speakers may still use: {error}"
+        return ""
 
     def _lost_configuration(self) -> str:
         others = self._other_sessions()
@@ -108,28 +127,31 @@ class BgpReadiness:
     def _other_sessions(self) -> set[OtherSession] | None:
         """Return the other speakers' BGP sessions as last read, and request a fresh read."""
         self._others_wanted.set()
-        return self._others
+        if self._others is None:
+            return None
+        published = (bgp_sessions.read(annotations) or {} for annotations in self._others.values())
+        return {OtherSession(PeerName(peer), up) for sessions in published for peer, up in sessions.items()}
 
     async def run(self) -> None:
-        """Read the other speakers' sessions whenever they are wanted, until cancelled."""
+        """Read the other speakers' ConfigurationStates whenever they are wanted, until cancelled."""
         while await self._others_wanted.wait():
             try:
                 self._others = await self._read_others()
+            except NotFound:  # The CRD is optional.
+                self._others = {}
             except KubeError as error:
                 self._context.log.warning("configuration_states_not_read", error=error.message)
             await asyncio.sleep(READ_INTERVAL_S)
             self._others_wanted.clear()
 
-    async def _read_others(self) -> set[OtherSession]:
+    async def _read_others(self) -> Mapping[NodeName, Mapping[str, str]]:
         context = self._context
         states = await context.client.list_all(STATES, namespace=context.namespace, at_least=_FROM_WATCH_CACHE)
         members = self._observer.world.cluster.members
-        sessions: set[OtherSession] = set()
+        others = {}
         for state in states.items:
-            node = (state.metadata.labels or {}).get(LABEL_NODE_NAME)
+            node = NodeName((state.metadata.labels or {}).get(LABEL_NODE_NAME, ""))
             is_dead = members is not None and node not in members  # Its object still shows the sessions that it had.
-            if node == context.me or is_dead:
-                continue
-            published = bgp_sessions.read(state.metadata.annotations or {}) or {}
-            sessions.update(OtherSession(PeerName(peer), up) for peer, up in published.items())
-        return sessions
+            if node != context.me and not is_dead:
+                others[node] = state.metadata.annotations or {}
+        return others

@@ -7,8 +7,9 @@ task, and whatever does more is put off to the next turn of the event loop.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from config.model import NodeName
 from memberlist import effects
@@ -27,8 +28,8 @@ from speaker.subsystems.context import Tasks
 from speaker.subsystems.route_failover import RouteFailover
 
 
-@dataclass(frozen=True)
-class Reactions:
+# No dataclass: since Python 3.15, that would look up `optional.Steering`, and so import it.
+class Reactions(msgspec.Struct, frozen=True):
     """Passes memberlist's events and the results of host probes to the parts of a speaker. A part that is off is None."""
 
     memberlist: Membership
@@ -153,8 +154,6 @@ class Reactions:
                 self.preempt.inherit(message)
             case health.PredecessorReport() if self.reports:
                 self.reports.inherit(message)
-            case health.StandInRequest() if self.reports:
-                self.reports.send(sender, health.StandInRejected())
 
     def _on_declared_dead(self) -> None:
         """React when a member turns out to have declared this speaker dead."""

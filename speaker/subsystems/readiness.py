@@ -13,7 +13,7 @@ class Readiness:
     """The speaker's readiness check.
 
     It waits for three things in turn: the first decisions; BGP and the rules of traffic steering, for at most BGP_WAIT_S;
-    and the BGP sessions that the restart has lost, without a limit.
+    and the BGP sessions and advertisements that the restart has lost, without a limit.
     The callbacks `plan`, `bgp`, `rules` and `lost` return what they still wait for, or an empty string.
     """
 

@@ -1,4 +1,4 @@
-"""`lbctl handover` with real kube-proxy. The benchmark `handover` is the long form."""
+"""`lbctl handover` with real kube-proxy."""
 
 from lab.cluster.handle import Cluster
 from lab.harness import handovers

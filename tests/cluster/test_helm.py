@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from lab.clients.kubectl import CommandError
-from lab.cluster import images
+from lab.cluster import binaries, images
 from lab.cluster.handle import SYSTEM, Cluster
 from lab.harness.client import requests_to
 from lab.harness.testbed import load_metallb
@@ -24,7 +24,8 @@ from lab.network import netns
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from tests.support.installs.metallb_chart import stand_in
-from tests.support.marks import LONG, upgrade
+from tests.support.manual.examples import code_block
+from tests.support.marks import LONG, long, upgrade
 from tests.support.programs import METALLB, NEWEST_METALLB
 from tools.release.chart import CHART
 from tools.release.product import product
@@ -66,6 +67,19 @@ def stays_up(cluster: Cluster, ip: str, step: str) -> Iterator[None]:
     print(f"{step}: {len(failed)} of {len(attempts)} connections failed {failed}")  # noqa: T201 - Shown by pytest -s.
     assert len(failed) <= FAILURES_MAX
     assert cluster.external_ip("web") == ip
+
+
+@pytest.mark.parametrize("version", [4, pytest.param(3, marks=long)])
+def test_one_helm_command_lets_a_service_answer(empty_cluster: Cluster, version: int) -> None:
+    cluster = empty_cluster
+    program = binaries.oldest_helm() if version == 3 else "helm"
+    install = [program, "install", "metallb", CHART, f"--namespace={SYSTEM}", "--create-namespace", "--values=-"]
+    cluster.user.execute(install, code_block("how-to/helm.md", "yaml", "extraObjects"), check=True)
+    cluster.kubectl("create", "deployment", "web", f"--image={images.WEB}")
+    cluster.kubectl("expose", "deployment/web", "--port=80", "--type=LoadBalancer")
+    ip = cluster.external_ip("web")
+    assert ip == "192.168.20.20"
+    wait_for(lambda: cluster.curl(ip), f"an answer from {ip}")
 
 
 def upgrade_and_roll_back(cluster: Cluster, *flags: str) -> None:

@@ -61,6 +61,8 @@ def test_the_manifests_serve_a_client_and_uninstall_leaves_nothing(cluster_to_un
 
     cluster.kubectl("delete", "-k", "manifests/", "--ignore-not-found")
     assert set(cluster.kubectl("get", KINDS, "--selector=!kubernetes.io/bootstrapping", "-o", "name").split()) == BUILT_IN
+    for node in cluster.nodes:
+        assert "metallb-py" not in cluster.run(node, "sh", "-c", "ip link; nft list tables")
     cluster.user.execute(["sh", "-c", code_block("how-to/install.md", "sh", "xargs")], check=True)
     assert conditions(cluster) == {"AddressAssigned"}
     assert cluster.external_ip("web") == ip

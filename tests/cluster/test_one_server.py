@@ -23,6 +23,7 @@ from lab.harness.testbed import TWO_TIERS, Testbed, address_pool
 from lab.network.setns import inside
 from lab.network.topology import Cni
 from lab.waiting import wait_for
+from tests.cluster.cpu import prefer_pods
 from tests.support.downloads import CNI, KUBERNETES, PROXY_MODE
 from tests.support.marks import long
 from tests.support.programs import skip_if_missing
@@ -51,6 +52,7 @@ def cluster(tmp_path_factory):
             state, version=KUBERNETES, proxy_mode=PROXY_MODE, one_server=True, owner=os.getpid(), cni=CNI
         )
     try:
+        prefer_pods(cluster)
         apply_manifests(cluster)
         layer2 = (address_pool("default"), custom_resource("L2Advertisement", "default"))
         wait_for(lambda: cluster.apply(*layer2), "the webhook to accept the pool", retry=CommandError)
@@ -95,7 +97,7 @@ def test_a_reboot_of_the_only_server_costs_little_behind_traefik_with_two_tiers_
 
     lost_s = {target: bed.client.losses(target, began_at).lost_s for target in traffic}
     for target in traffic:
-        failures = Counter(int(attempt.start - began_at) for attempt in bed.client.failed(target, began_at))
+        failures = Counter((int(attempt.start - began_at), attempt.detail) for attempt in bed.client.failed(target, began_at))
         print(f"{target}: {lost_s[target]} s lost; failures by second: {dict(failures)}")
     assert max(lost_s.values()) <= LOST_MAX_S
 

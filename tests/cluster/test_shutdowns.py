@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from lab.cluster import images
 from lab.cluster.handle import Cluster
 from lab.harness import events, workloads
@@ -16,7 +18,6 @@ from tests.support.marks import long, recommended
 
 pytestmark = [long, recommended]
 RESTART_S = 10
-K3S_EXITS_S = 2
 HALT_S = 15
 SLOW_EXIT = "trap 'sleep 1; echo > /disk/exited; exit' TERM; echo > /disk/started; while :; do sleep 0.1; done"
 
@@ -65,7 +66,8 @@ def test_a_restart_of_k3s_breaks_no_connection(cluster: Cluster) -> None:
     cluster.wait_installed()
 
 
-def test_the_shutdown_of_a_k3s_server_is_known_before_its_host_falls_silent(cluster: Cluster) -> None:
+@pytest.mark.parametrize("how", [{"embedded_s": events.K3S_EXITS_S}, {"killed": True}], ids=["shutdown", "killed"])
+def test_a_stopped_node_is_known_before_its_host_falls_silent(cluster: Cluster, how: dict) -> None:
     def first_redirect_at() -> float:
         wait_for(lambda: redirects(cluster) > before, "a redirect of cluster IPs")
         return time.monotonic()
@@ -74,7 +76,7 @@ def test_the_shutdown_of_a_k3s_server_is_known_before_its_host_falls_silent(clus
     before = ended_redirects(cluster)
     with ThreadPoolExecutor(1) as thread:
         redirected = thread.submit(first_redirect_at)
-        with events.power_off(cluster, "n3", halt_s=HALT_S, embedded_s=K3S_EXITS_S) as silent_since:
+        with events.power_off(cluster, "n3", halt_s=HALT_S, **how) as silent_since:
             assert redirected.result() < silent_since
     cluster.wait_nodes()
     cluster.wait_installed()

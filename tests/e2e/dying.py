@@ -16,9 +16,9 @@ import os
 import signal
 import sys
 
-from metallb_py.bootstrap.fast_imports import importing
+from metallb_py.bootstrap.lazy_imports import lazy_libraries
 
-with importing():  # Each run loads all of it again.
+with lazy_libraries():  # Each run loads all of it again.
     from lab.main import main
 
 ACTIONS = {

@@ -1,7 +1,7 @@
 """Planned moves of an address in the lab, with 200 requests a second from a client: none is lost, no question goes unanswered.
 
 What is judged, and what a cut request is, says lab.scenarios.planned_moves; the checker reads a capture of the client's cable
-and is none of the product's code. Many rounds: `python -m lab run planned_moves --runs 20`.
+and is none of the product's code.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.needs("root", "nginx", "nft", "tshark")]
 CUT_AT_MOST = 4
 """Requests that are open in one moment, on a busy machine; usually there is none."""
 TWO_RESPONDERS_S = 0.5
-"""Half of what it would take if the new owner were not heard; how long it takes is measured by the benchmark `layer2`."""
+"""Half of what it would take if the new owner were not heard."""
 
 
 # tests/cluster/test_helm.py and test_rolling_updates.py cover rollouts in every run.
@@ -65,10 +65,12 @@ async def test_lbctl_maintenance_drains_and_restores_a_node(lab: Lab) -> None:
         stage.client.start(address)
         await watched.owned_by(owner)
         try:
-            assert lbctl(lab, "maintenance", "start", owner) == (0, f"node/{owner} is in maintenance and announces no IPs\n")
+            status, said = lbctl(lab, "maintenance", "start", owner)
+            assert (status, said.splitlines()[0]) == (0, f"node/{owner} is in maintenance and announces no IPs")
             assert await watched.away_from(owner) == await stage.settled_owner(service)
         finally:
-            assert lbctl(lab, "maintenance", "stop", owner) == (0, f"node/{owner} maintenance stopped\n")
+            status, said = lbctl(lab, "maintenance", "stop", owner)
+            assert (status, said.splitlines()[0]) == (0, f"node/{owner} maintenance stopped")
         await watched.owned_by(owner)
         assert lbctl(lab, "maintenance", "stop", owner) == (0, f"node/{owner} is not in maintenance\n")
         assert lbctl(lab, "maintenance", "start", "n9") == (2, "lbctl maintenance: node n9 not found\n")

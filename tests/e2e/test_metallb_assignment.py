@@ -287,9 +287,9 @@ async def test_pinned_pool_serves_only_matching_services(
     await user.namespace(TEAM, team="metal")
     await user.pool("for-all", A)
     await user.pool("low", "10.20.1.0/24", serviceAllocation={"priority": 20, **allocation})
-    await user.pool("pinned", B, serviceAllocation={"priority": 10, **allocation})
+    await user.pool("pinned", "10.20.2.7/32", serviceAllocation={"priority": 10, **allocation})
     await user.service("fits", namespace=namespace, labels=labels)
-    await user.has("fits", FIRST_B, namespace=namespace)
+    await user.has("fits", "10.20.2.7", namespace=namespace)
     await user.service("does-not")
     await user.has("does-not", FIRST_A)
     if labels and namespace != HOME:

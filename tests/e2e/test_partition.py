@@ -1,8 +1,7 @@
 """Partitions of the lab: every side has one owner, an isolated side keeps what it had, and after the cut one owner remains.
 
 Who answers for an address is found by asking from a machine that sees all sides, and what was said is read from a capture by
-tshark: neither is the product's code. With METALLB_LONG_TESTS=1 it is a matrix of cuts and their lengths; else one of them,
-since test_chaos.py holds many more.
+tshark: neither is the product's code. With METALLB_LONG_TESTS=1 it is a matrix of cuts and their lengths; else one of them.
 """
 
 from __future__ import annotations

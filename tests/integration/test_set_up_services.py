@@ -52,11 +52,10 @@ HOST = {
     "etc/apt/only-example.list": "deb [trusted=yes] file:/repository ./\n",
     "etc/apt/only-example.conf": 'Dir::Etc { sourcelist "only-example.list"; sourceparts "/dev/null"; parts "/dev/null"; };\n',
     "clone/tools/requirements/debian.txt": "example example a daemon\n",
-    "clone/.python-version": "3.14",
     "clone/tools/python.sh": (ROOT / "tools/python.sh").read_text(),
-    "clone/tools/requirements/pip.txt": "",
     "clone/tools/requirements/lock.txt": "",
-    "clone/python": "#!/bin/sh\ncase $* in *venv*) exit 9 ;; esac\n",  # Ends set-up after the packages.
+    # It ends set-up after the packages.
+    "clone/python": "#!/bin/sh\ncase $* in *venv*) exit 9 ;; *executable*) echo $0 ;; esac\n",
     "started": "",
 }
 SET_UP = "PYTHON3=/clone/python exec sh /clone/tools/set-up.sh"

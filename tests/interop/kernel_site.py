@@ -228,7 +228,7 @@ class _NodeTunnel(tunnel.Device):
         node = _this_node()
 
         def set_up() -> int:
-            index = vxlan.ensure_device(DEVICE, TUNNEL_PORT, layout.version)
+            index = vxlan.ensure_device(DEVICE, TUNNEL_PORT, layout.ip)
             vxlan.set_filters(index, {link.index for _, link in layout.arrivals}, untag=False)
             vxlan.set_up(index)
             vxlan.set_peers(index, layout.peers)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import time
 from collections.abc import AsyncIterator, Iterable
 from contextlib import ExitStack, closing
 from ipaddress import ip_address, ip_interface
@@ -15,6 +16,9 @@ from typing import Final
 
 import pytest
 from msgspec.structs import replace
+from scapy.layers.inet import TCP
+from scapy.layers.inet6 import IPv6  # noqa: F401 - Lets Ether dissect both IP families.
+from scapy.layers.l2 import Ether
 
 from config.model import IPAddress
 from lab.network.setns import inside
@@ -175,6 +179,75 @@ async def test_a_packet_to_a_closed_port_ends_at_the_node_while_a_service_has_th
     await site.guard([site.at("pool", 12)])
     assert await site.sources(site.stray(site.at("pool", 12))) == set()
     assert site.client in await site.sources(site.stray())
+
+
+async def connect(site: Site, port: int) -> None:
+    """Connect from the peer's own IP, so that the node also sends it redirects."""
+    ip(PEER, f"route replace {site.vip} via {site.own.ip}")
+    sysctl(PEER, f"ipv{site.version}/conf/eth0/accept_redirects", 0)
+    with inside(PEER):
+        client = socket.socket(socket.AF_INET if site.version == 4 else socket.AF_INET6)
+    with client:
+        client.setblocking(False)
+        await asyncio.wait_for(asyncio.get_running_loop().sock_connect(client, (str(site.vip), port)), 30)
+
+
+async def test_a_connection_to_a_closed_port_is_refused_at_the_syn_that_is_repeated_after_three_seconds(site: Site) -> None:
+    await site.guard()
+    began_at = time.monotonic()
+    with pytest.raises(ConnectionRefusedError):
+        await connect(site, CLOSED)
+    assert guard_rules.REFUSE_AFTER_MS / 1000 < time.monotonic() - began_at < 7
+
+
+async def test_a_connection_opens_if_the_proxy_gets_its_rule_after_the_first_syn(site: Site) -> None:
+    await site.guard()
+    connecting = asyncio.create_task(connect(site, CLOSED))
+    await until(lambda: "expires" in nft(NODE, f"list set {guard_rules.KIND} known-syns"), "the first SYN")
+    family = "ip" if site.version == 4 else "ip6"
+    pod = site.at("pods", 2) if site.version == 4 else f"[{site.at('pods', 2)}]"
+    nft(NODE, f"add rule inet proxy services {family} daddr {site.vip} tcp dport {CLOSED} dnat {family} to {pod}:{OPEN}")
+    await connecting
+
+
+async def test_only_a_syn_is_refused_and_the_reset_comes_from_the_external_ip(site: Site) -> None:
+    await site.guard()
+    nft(NODE, f"add element {guard_rules.KIND} known-syns {{ 1 timeout 1h }}")
+    for flags in ("A", "SA", "FA", "R"):
+        segment = Ether(site.stray())
+        segment[TCP].flags = flags
+        del segment[TCP].chksum
+        assert await site.sources(bytes(segment)) == set()
+    assert await site.sources(site.stray()) == {site.vip}
+
+
+async def test_a_syn_that_the_proxy_drops_is_not_refused(site: Site) -> None:
+    """kube-proxy does that for a client outside the source ranges, and for a `Local` Service until it has a Pod here."""
+    await site.guard()
+    nft(NODE, f"add element {guard_rules.KIND} known-syns {{ 1 timeout 1h }}")
+    nft(NODE, f"add rule inet deny pods tcp dport {CLOSED} drop")
+    assert await site.sources(site.stray()) == set()
+
+
+async def test_without_refusals_a_repeated_syn_is_dropped(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    render = guard_rules.render
+    monkeypatch.setattr(guard_rules, "render", lambda *inputs: guard_rules.without_refusals(render(*inputs)))
+    await site.guard()
+    nft(NODE, f"add element {guard_rules.KIND} known-syns {{ 1 timeout 1h }}")
+    assert await site.sources(site.stray()) == set()
+
+
+async def test_refusals_are_rate_limited(site: Site) -> None:
+    await site.guard()
+    numbers = range(1, 2001)
+    nft(NODE, f"add element {guard_rules.KIND} known-syns {{ {', '.join(f'{number} timeout 1h' for number in numbers)} }}")
+    nft(NODE, "table inet test { chain c { type filter hook output priority 0; tcp flags rst counter; }; }")
+    sender = site.tap(PEER, "eth0")
+    began_at = time.monotonic()
+    for number in numbers:
+        sender.send(syn.syn_frame(site.flow(site.client, CLOSED), number))
+    resets = int(nft(NODE, "list table inet test").split("packets ")[1].split()[0])
+    assert 0 < resets <= guard_rules.REFUSALS_PER_S * (1 + time.monotonic() - began_at)
 
 
 async def test_the_rules_end_with_their_lease(site: Site) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import select
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_probe import HostProber
 from speaker.gossip.hosts.host_sockets import PingSockets
 from speaker.gossip.messages import HostState
+from speaker.processes.spawner import WITNESS_PORT
 from tests.support.networks.hosts import nft
 from tests.support.patience import PATIENCE_S
 
@@ -64,6 +66,30 @@ def test_silence_counts_only_where_a_live_host_responds(
     addresses = ([getattr(hosts.node(name), family)] for name in ("n2", "n3"))
     with namespaces.inside(hosts.netns("n1")):
         assert asyncio.run(HostProber(PingSockets).probe(*addresses, 7946)) is expected
+
+
+@pytest.mark.parametrize("family", ["ip", "ip6"])
+@pytest.mark.parametrize(
+    ("open_ports", "rules", "expected"),
+    [
+        ((), "", True),
+        ((7946,), "", False),
+        ((WITNESS_PORT,), "", False),
+        ((host_probe.KUBELET_PORT,), "", False),
+        ((), f"tcp dport {WITNESS_PORT} drop;", False),
+        ((), f"tcp dport {WITNESS_PORT} reject with tcp reset;", False),
+        ((), f"tcp dport {host_probe.KUBELET_PORT} reject;", False),
+    ],
+)
+def test_a_host_has_stopped_only_if_it_refuses_the_ports_that_a_live_one_accepts(hosts, family, open_ports, rules, expected):
+    firewall(hosts, n2=rules, n3=rules)
+    target, control = (getattr(hosts.node(name), family) for name in ("n2", "n3"))
+    with ExitStack() as stack:
+        stack.enter_context(namespaces.tcp_listener(hosts.netns("n3"), WITNESS_PORT))
+        for port in open_ports:
+            stack.enter_context(namespaces.tcp_listener(hosts.netns("n2"), port))
+        with namespaces.inside(hosts.netns("n1")):
+            assert asyncio.run(HostProber(PingSockets).has_stopped(target, 7946, control)) is expected
 
 
 @pytest.mark.parametrize("family", ["ip", "ip6"])

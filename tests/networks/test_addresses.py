@@ -1,7 +1,4 @@
-"""The speaker follows the IP addresses of the node's interfaces, however many there are.
-
-The benchmark `kernel-tables` times it.
-"""
+"""The speaker follows the IP addresses of the node's interfaces, however many there are."""
 
 from __future__ import annotations
 

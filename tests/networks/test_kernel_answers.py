@@ -50,8 +50,8 @@ def link_of(name):
     return Link(socket.if_nametoindex(name), name, OWN_MAC, link_locals=(LINK_LOCAL,))
 
 
-async def start(ips_by_link):
-    await KernelAnswers(LINUX, lambda _: None).start(ips_by_link)
+async def start(ips_by_link, *, proxy_starting=False):
+    await KernelAnswers(LINUX, lambda _: None).start(ips_by_link, proxy_starting=proxy_starting)
 
 
 async def exchange(frame):
@@ -143,6 +143,15 @@ async def test_the_next_speaker_removes_the_table_only_once_it_answers():
     await taking_over
     assert execute(NODE, "nft", "list", "tables") == ""
     assert all(published)
+
+
+@pytest.mark.parametrize("proxy_starting", [False, True])
+async def test_the_listing_shows_whether_the_speaker_still_waited_for_its_proxy(proxy_starting):
+    await start({plug_in(): VIPS}, proxy_starting=proxy_starting)
+    await rack.until_repliers(VIP4, [MAC1])
+    listing = await LINUX.open_table(answer_rules.KIND).listing()
+    assert listing
+    assert (answer_rules.PROXY_STARTING in listing) == proxy_starting
 
 
 async def test_the_answers_and_the_multicast_group_end_with_the_lease(monkeypatch):

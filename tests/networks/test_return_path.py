@@ -142,6 +142,17 @@ async def test_paths_outlast_a_replaced_speaker_and_the_next_one_cleans_up(annot
     assert node_state() == before
 
 
+async def test_paths_end_with_their_lease_if_no_speaker_follows():
+    dmz.build(numbered=False)
+    async with speaker(BOTH, replaced=True):
+        await all_connect()
+    assert "expires 3h9m" in nft(NODE, "list set inet metallb-py-replies marking")
+    nft(NODE, "flush set inet metallb-py-replies marking")
+    assert not connects(IPS[0])
+    async with speaker(BOTH):
+        await all_connect()
+
+
 async def test_a_silent_gateway_is_reported_once_and_leaves_the_traffic_as_it_is():
     dmz.build(numbered=True)
     ip(NODE, "route add 192.0.2.0/24 via 198.51.100.1")

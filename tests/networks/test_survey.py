@@ -135,4 +135,4 @@ def test_a_bridge_is_blamed_exactly_if_it_drops_packets_for_another_node(for_all
     drops = bool(for_all or for_bridge)
     assert is_refused(1.5 if drops else 120) != drops
     verdicts = routing.bridge_drops(as_lbctl_sees_it("br0"), ["br0"], {ENDPOINT: "n2"})
-    assert [(finding.code, is_certain) for finding, is_certain in verdicts] == [("LB133", True)] * drops
+    assert [(finding.code, finding.advisory) for finding in verdicts] == [("LB133", False)] * drops

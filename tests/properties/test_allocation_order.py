@@ -146,7 +146,7 @@ class Step:
         self.old = defaultdict(set, {key: set(service.recorded.addresses) for key, service in self.before.items()})
         self.new = {key: set(service.recorded.addresses) for key, service in self.services.items()}
         self.used = set().union(*self.new.values())
-        self.requested = {ip for key, service in self.services.items() if not self.new[key] for ip in service.wanted_addresses}
+        self.requested = {ip for key, service in self.services.items() for ip in set(service.wanted_addresses) - self.new[key]}
 
     def check(self, memories):
         for key, service in self.services.items():
@@ -173,9 +173,9 @@ class Step:
     def check_allowed(self, service, old, new, memory):
         (pool,) = {self.pool_of[ip] for ip in new}
         assert service.wanted_pool in {None, pool}
-        for wanted in set(service.wanted_addresses) - new:
-            assert str(wanted) == "::1"
-            assert host_part(wanted) in map(host_part, new)
+        for ip in new - set(service.wanted_addresses) if service.wanted_addresses else ():
+            assert (ip.version, host_part(ip)) == (6, host_part(*addresses("::1")))
+            assert set(addresses("::1")) <= set(service.wanted_addresses)
             self.seen["requested a host part"] += 1
         if pool == "public" and not any(request_of(service)):
             assert new & (old | memory.awaited(old)), "a public IP that was neither requested nor awaited"
@@ -189,12 +189,12 @@ class Step:
         """Only half of a pair that cannot be completed may go. Two halves may have to make one pair."""
         for ip in (old - new) & self.pool_of.keys():
             assert old - self.pool_of.keys()
-            if not service.wanted_addresses:
-                assert service.policy is FamilyPolicy.REQUIRE_DUAL
-                same_pool = [other for other in self.free_for(service) if self.pool_of[other] == self.pool_of[ip]]
-                has_partner = any(other.version != ip.version for other in same_pool)
-                went_to_user = any(ip in ips and ips & self.old[key] for key, ips in self.new.items())
-                assert not has_partner or went_to_user
+            assert not service.wanted_addresses
+            assert service.policy is FamilyPolicy.REQUIRE_DUAL
+            same_pool = [other for other in self.free_for(service) if self.pool_of[other] == self.pool_of[ip]]
+            has_partner = any(other.version != ip.version for other in same_pool)
+            went_to_user = any(ip in ips and ips & self.old[key] for key, ips in self.new.items())
+            assert not has_partner or went_to_user
         self.seen["kept one family"] += bool(old & new and old - new)
 
     def check_choice(self, service, old, new, memory):

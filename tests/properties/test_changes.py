@@ -18,6 +18,7 @@ import pytest
 
 from config.model import EXCLUDE_LABEL, ServiceKey
 from config.rules import MAINTENANCE
+from controller.apply import UNKNOWN_TIME, replacement
 from lbctl.analysis.planners.changes import LAST_APPLIED, ServiceState, applied, deleted, outcome, with_node
 from lbctl.facts.api import facts_of, kinds
 from lbctl.facts.model import Announcement, Facts
@@ -91,21 +92,8 @@ class World:
         planner = self.controller.reconciler.planner
         while writes := [write for key in planner.services if (write := planner.pending(key)) is not None]:
             for write in writes:
-                document = copy.deepcopy(self.objects["Service"][write.service.partition("/")[2]])
-                document["status"] = {"loadBalancer": {"ingress": [{"ip": str(one)} for one in write.after.addresses]}}
-                pool = {"metallb.io/ip-allocated-from-pool": str(write.after.pool)} if write.after.pool else {}
-                others = document["metadata"].get("annotations", {})
-                document["metadata"]["annotations"] = (
-                    {LAST_APPLIED: others[LAST_APPLIED]} | pool if LAST_APPLIED in others else pool
-                )
-                if write.after.condition is not None:
-                    verdict = {
-                        "type": "lb.metallb-py.io/AddressAssigned",
-                        "reason": write.after.condition.reason,
-                        "message": write.after.condition.message,
-                    }
-                    document["status"]["conditions"] = [verdict | {"status": str(write.after.condition.assigned)}]
-                self.tell("Service", document)
+                document = self.objects["Service"][write.service.partition("/")[2]]
+                self.tell("Service", replacement(write, document, UNKNOWN_TIME))
             self.controller.settle()
         for node in self.nodes.values():
             node.settle()
@@ -134,8 +122,9 @@ class World:
         found["Pod"] = None  # memberlist is off: every node counts.
         facts = facts_of(found, OWN)
         own = tuple(Announcement(key, one.node) for key, one in self.standing().items() if one.node)
+        of_controller, _ = self.controller.status()
         return Facts(**{name: getattr(facts, name) for name in Facts.__slots__} | {"layer2": own}).with_statuses(
-            (node.status() for node in self.nodes.values()), ()
+            (of_controller, *(node.status() for node in self.nodes.values())), ()
         )
 
 

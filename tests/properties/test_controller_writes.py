@@ -74,7 +74,7 @@ class Reference:
         self.caused.clear()
         everything = [address for pool in config.pools.values() for one in pool.ranges for address in all_of(one)]
         for one in self.shown.values():
-            if one.load_balancer and not one.recorded.addresses:
+            if one.wants_ip and not one.recorded.addresses:
                 for address in set(one.wanted_addresses) & set(everything) if one.wanted_addresses else everything:
                     users = [(each.key, each.sharing) for each in self.shown.values() if address in each.recorded.addresses]
                     assert conflict(one.key, one.sharing, address, users) is not None, f"{one.key} could have {address}"
@@ -132,6 +132,11 @@ class Simulation:
             self.reference.deleted(key)
             self.version += 1
             self.events.append((key, None))
+
+    def delete_with_finalizer(self, key: ServiceKey) -> None:
+        if key in self.api:
+            self.put(replace(self.api[key], deleted=True))
+            self.reference.changed_by_user(self.api[key])
 
     def relist(self) -> None:
         """The resource version was too old (410): the reflector lists everything, and the events between are never seen."""
@@ -203,7 +208,7 @@ class Simulation:
         for key, service in self.api.items():
             decision = self.planner.decisions[key]
             assert service.recorded == (service.recorded if decision.outcome is Outcome.IGNORED else decision.desired)
-            assert service.load_balancer or service.recorded == NOTHING_RECORDED
+            assert service.wants_ip or service.recorded == NOTHING_RECORDED
         self.reference.at_rest(self.config)
 
 
@@ -218,6 +223,7 @@ OPERATIONS: st.SearchStrategy[Callable[[Simulation], None]] = st.one_of(
         st.integers(0, 1),
     ),
     st.builds(lambda key: lambda sim: sim.delete(key), KEYS),
+    st.builds(lambda key: lambda sim: sim.delete_with_finalizer(key), KEYS),
     st.builds(lambda count: lambda sim: sim.deliver(count), st.integers(0, 5)),
     st.builds(lambda count: lambda sim: sim.deliver(count), st.integers(0, 5)),
     st.builds(lambda key: lambda sim: sim.write(key), KEYS),

@@ -18,6 +18,7 @@ tests:
   - {series: 'metallb_allocator_ipv4_addresses_total{pod="controller-b", pool="office"}', values: 10x30}
   - {series: 'metallb_allocator_ipv4_addresses_in_use_total{pod="controller-b", pool="office"}', values: 7x30}
   - {series: 'metallb_controller_leads_bool{pod="controller-a"}', values: 1x30}
+  - {series: 'metallb_controller_waiting_services{pod="controller-a"}', values: 0x18 1 0x10}  # A new Service.
   - {series: 'metallb_controller_leads_bool{pod="controller-b"}', values: 0x30}
   - {series: 'metallb_controller_service_address{pod="controller-a", service="shop/web", ip="192.0.2.200"}', values: 1x30}
   - {series: 'metallb_controller_service_address{pod="controller-b", service="shop/web", ip="192.0.2.200"}', values: 1x30}
@@ -39,10 +40,8 @@ tests:
   - {eval_time: 20m, alertname: MetalLBScrapeFailing}
   - {eval_time: 20m, alertname: MetalLBStaleConfig}
   - {eval_time: 20m, alertname: MetalLBConfigNotLoaded}
+  - {eval_time: 20m, alertname: MetalLBServiceWithoutAddress}
   - {eval_time: 20m, alertname: MetalLBAddressPoolExhausted}
-  - {eval_time: 20m, alertname: MetalLBAddressPoolUsage75Percent}
-  - {eval_time: 20m, alertname: MetalLBAddressPoolUsage85Percent}
-  - {eval_time: 20m, alertname: MetalLBAddressPoolUsage95Percent}
   - {eval_time: 20m, alertname: MetalLBBGPSessionDown}
   - {eval_time: 20m, alertname: MetalLBAddressNotAnnounced}
   - {eval_time: 20m, alertname: MetalLBForeignClaim}
@@ -75,6 +74,7 @@ tests:
   - {series: 'metallb_allocator_addresses_total{pod="controller-a", pool="office"}', values: 266x120}
   - {series: 'metallb_allocator_addresses_in_use_total{pod="controller-a", pool="office"}', values: 10x120}
   - {series: 'metallb_controller_leads_bool{pod="controller-a"}', values: 0x120}
+  - {series: 'metallb_controller_waiting_services{pod="controller-a"}', values: 2x120}
   - {series: 'metallb_controller_service_address{pod="controller-a", service="shop/web", ip="192.0.2.200"}', values: 1x120}
   - {series: 'metallb_controller_service_address{pod="controller-a", service="shop/api", ip="192.0.2.201"}', values: 1x120}
   - {series: 'metallb_speaker_announced{pod="speaker-a", service="shop/api", ip="192.0.2.201", protocol="layer2", node="n1"}', values: 1x120}
@@ -104,17 +104,11 @@ tests:
     alertname: MetalLBConfigNotLoaded
     exp_alerts: [{exp_labels: {severity: warning, pod: speaker-a}, exp_annotations: {summary: speaker-a has not loaded a configuration}}]
   - eval_time: 90m
+    alertname: MetalLBServiceWithoutAddress
+    exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: 2 LoadBalancer Services wait for an external IP}}]
+  - eval_time: 90m
     alertname: MetalLBAddressPoolExhausted
     exp_alerts: [{exp_labels: {severity: critical, pool: office}, exp_annotations: {summary: pool office has no free IPs in an IP family}}]
-  - eval_time: 90m
-    alertname: MetalLBAddressPoolUsage75Percent
-    exp_alerts: [{exp_labels: {severity: warning, pool: office}, exp_annotations: {summary: more than 75 % of an IP family of pool office is in use}}]
-  - eval_time: 90m
-    alertname: MetalLBAddressPoolUsage85Percent
-    exp_alerts: [{exp_labels: {severity: warning, pool: office}, exp_annotations: {summary: more than 85 % of an IP family of pool office is in use}}]
-  - eval_time: 90m
-    alertname: MetalLBAddressPoolUsage95Percent
-    exp_alerts: [{exp_labels: {severity: critical, pool: office}, exp_annotations: {summary: more than 95 % of an IP family of pool office is in use}}]
   - eval_time: 90m
     alertname: MetalLBBGPSessionDown
     exp_alerts:

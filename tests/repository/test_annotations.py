@@ -20,8 +20,8 @@ NO_ANNOTATIONS = {
     "shutdown/v1",
     "connections/v1",
     "connections-query/v1",
-    "workloads/v1",
-    "workloads-query/v1",
+    "workloads/v2",
+    "workloads-query/v2",
 }
 """Conditions, and labels and versions of what only the daemons read."""
 
@@ -39,5 +39,4 @@ def test_every_annotation_of_the_source_is_known() -> None:
         for name in names
         if name.startswith(OWN_PREFIX)
     }
-    obsolete = {name.removeprefix(OWN_PREFIX) for name in known_annotations.OBSOLETE}
-    assert named - NO_ANNOTATIONS - obsolete == known
+    assert named - NO_ANNOTATIONS == known

@@ -91,5 +91,5 @@ def test_a_test_that_reaches_for_the_lan_fails(tmp_path, wrapper, failing):
 def test_benchmarks_start_only_through_the_command_that_leaves_the_hosts_network():
     sources = (ROOT / "lab" / "bench").rglob("*.py")
     programs = {path.name: text for path in sources if '__name__ == "__main__"' in (text := path.read_text())}
-    assert programs.keys() == {"__main__.py", "engine.py"}  # The engine runs inside a benchmark's namespace.
+    assert programs.keys() == {"__main__.py"}
     assert re.search(r"^ +leave_host_network\(\)$", programs["__main__.py"], re.MULTILINE)

@@ -11,14 +11,15 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_benchmarks_and_tests_do_not_import_each_other() -> None:
-    """Only the unit tests of the benchmarks may. What both need is in lab/ or tools/."""
+    """Only the tests of the benchmarks may. What both need is in lab/ or tools/."""
     found = [
         str(file.relative_to(ROOT))
         for package, other in (("lab/bench", "tests"), ("tests", "lab.bench"))
         for file in (ROOT / package).rglob("*.py")
         if re.search(rf"^\s*(from|import) {other}\b", file.read_text(), re.MULTILINE)
     ]
-    assert [file for file in found if not file.startswith("tests/unit/lab/bench/")] == []
+    allowed = ("tests/unit/lab/bench/", "tests/e2e/test_benchmarks.py", "tests/cluster/test_benchmarks.py")
+    assert [file for file in found if not file.startswith(allowed)] == []
     assert found
 
 

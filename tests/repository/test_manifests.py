@@ -29,10 +29,6 @@ def test_the_overlay_its_components_and_the_lab_give_the_same_basic_install(tmp_
     assert built(MANIFESTS / "overlays" / "basic") == with_components(tmp_path, *BASIC) == by_name(basic_documents())
 
 
-def test_a_kustomization_that_still_lists_the_component_recommended_gets_the_default(tmp_path: Path) -> None:
-    assert with_components(tmp_path, "recommended") == built(MANIFESTS)
-
-
 def test_folders_that_are_applied_as_they_are_hold_nothing_but_objects() -> None:
     found = [path for name in ("crds", "base", "ingress-nginx") for path in (MANIFESTS / name).glob("*.y*ml")]
     kinds = {document["kind"] for path in found for document in yaml.safe_load_all(path.read_text())}

@@ -57,6 +57,51 @@ def test_every_alert_keeps_the_namespace_of_its_series(tmp_path: Path) -> None:
     assert_promtool_passes(cases | {"tests": [all_firing]}, tmp_path)
 
 
+WEB = 'service="shop/web",ip="192.0.2.200"'
+HEALTHY = {
+    "metallb_controller_leads_bool": 1,
+    "metallb_controller_waiting_services": 0,
+    'metallb_allocator_ipv4_addresses_total{pool="lan"}': 4,
+    'metallb_allocator_ipv4_addresses_in_use_total{pool="lan"}': 1,
+    f"metallb_controller_service_address{{{WEB}}}": 1,
+    f"metallb_speaker_announced{{{WEB}}}": 1,
+}
+FULL = {'metallb_allocator_ipv4_addresses_in_use_total{pool="lan"}': 4}
+WAITING = {"metallb_controller_waiting_services": 1}
+UNANNOUNCED = {f"metallb_speaker_announced{{{WEB}}}": None}
+SITUATIONS = {
+    "a pool is full on purpose": (FULL, []),
+    "a ServiceMonitor renames the label": (
+        UNANNOUNCED | {f'metallb_speaker_announced{{service="speaker-metrics",exported_{WEB}}}': 1},
+        [],
+    ),
+    "no pool has the requested IP": (WAITING, ["ServiceWithoutAddress"]),
+    "the pool is too small": (WAITING | FULL, ["ServiceWithoutAddress", "AddressPoolExhausted"]),
+    "no controller leads": ({"metallb_controller_leads_bool": 0}, ["NoLeader"]),
+    "no node announces it": (UNANNOUNCED, ["AddressNotAnnounced"]),
+    "only its neighbor on a shared IP has Pods": (
+        UNANNOUNCED | {'metallb_speaker_announced{service="shop/api",ip="192.0.2.200"}': 1},
+        ["AddressNotAnnounced"],
+    ),
+    "the router is gone": ({"metallb_bgp_session_up": 0}, ["BGPSessionDown"]),
+    "another host has the IP": ({"metallb_layer2_foreign_claims": 1}, ["ForeignClaim"]),
+    "its node is cut off": ({"metallb_speaker_isolated_bool": 1}, ["SpeakerIsolated"]),
+    "also from Prometheus": ({'up{endpoint="metricshttps",container="speaker"}': 0}, ["ScrapeFailing"]),
+}
+"""The ways in which a Service can be down, as the runbooks list them: the series that differ, and all alerts that fire."""
+
+
+@system
+@pytest.mark.needs("promtool")
+@pytest.mark.parametrize(("changes", "alerts"), SITUATIONS.values(), ids=SITUATIONS)
+def test_a_service_that_is_down_fires_its_alerts_and_no_other(changes, alerts, tmp_path: Path) -> None:
+    series = [{"series": name, "values": f"{value}+0x10"} for name, value in (HEALTHY | changes).items() if value is not None]
+    firing = [{"labels": f'{{alertname="MetalLB{name}"}}', "value": 1} for name in alerts]
+    check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "7m", "exp_samples": firing}
+    case = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    assert_promtool_passes({"rule_files": ["rules.yaml"], "tests": [case]}, tmp_path)
+
+
 @pytest.mark.parametrize("rule", GROUP["rules"], ids=ALERTS)
 def test_alert_has_a_description_with_only_the_templates_of_its_summary(rule: dict[str, Any]) -> None:
     """Promtool evaluates those."""
@@ -74,9 +119,7 @@ def test_every_alert_has_a_firing_and_a_quiet_test() -> None:
 
 def test_every_alert_has_a_runbook_section() -> None:
     headings = re.findall(r"^## (\w+)", PAGE.read_text(), re.MULTILINE)
-    assert [re.sub(r"\d+Percent", "", name) for name in headings] == list(
-        dict.fromkeys(re.sub(r"\d+Percent", "", one) for one in ALERTS)
-    )
+    assert headings == ALERTS
 
 
 def test_alerts_and_dashboard_query_metrics_that_exist() -> None:

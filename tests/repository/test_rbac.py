@@ -90,6 +90,7 @@ CONTROLLER: dict[str, list[Permission]] = {
     ],
     "controller/installation.py list_all IP_ADDRESS_POOLS": some("list", "ipaddresspools", OURS),
     "controller/installation.py list_all NAMESPACES": some("list", "namespaces", everywhere=True),
+    "controller/leftover_finalizer.py patch SERVICES/status": some("patch", "services/status", everywhere=True),
     "controller/speaker_wait.py list_all PODS.raw().reduced(pod_view)": some("list", "pods"),
     "controller/memberlist_secret.py get SECRETS": some("get", "secrets", name="memberlist"),
     "controller/memberlist_secret.py create SECRETS": some("create", "secrets"),

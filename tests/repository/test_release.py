@@ -8,17 +8,18 @@ import re
 import subprocess
 import sys
 import tarfile
+import tomllib
 from pathlib import Path
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 
-from tools.lowest import PROJECT, lowest_versions
 from tools.release import oci
 from tools.release.chart import CHART
 from tools.release.files import File, write
 from tools.release.product import ROOT, product
-from tools.release.wheels import host_architecture
+from tools.release.wheels import LOCK, host_architecture
 
 PLACES = ("README.md", "docs", "manifests", "charts")
 
@@ -53,23 +54,20 @@ def test_containerfile_matches_the_image_config() -> None:
     ]
 
 
-@pytest.mark.parametrize("part", ["runtime.txt", "lab.txt", "deploy.txt", "download.txt", "auth-provider.txt"])
-def test_each_list_is_a_subset_of_the_full_lock(part) -> None:
-    lock, listed = (
-        set(re.findall(r"^([\w.-]+)\S*?==(\S+)", Path(ROOT / "tools" / "requirements" / name).read_text(), re.MULTILINE))
-        for name in ("lock.txt", part)
-    )
-    assert listed <= lock
+def test_the_lock_has_every_dependency_with_hashes_and_without_addresses() -> None:
+    lock = LOCK.read_text()
+    locked = dict(re.findall(r"(?m)^([\w.-]+)==(\S+).* \\\n +--hash=sha256:", lock))
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project = settings["project"]
+    lists = [project["dependencies"], *project["optional-dependencies"].values(), *settings["dependency-groups"].values()]
+    wanted = [Requirement(line) for lines in lists for line in lines if not line.startswith("metallb-py")]
+    assert [str(library) for library in wanted if locked[library.name] not in library.specifier] == []
+    assert "://" not in lock
 
 
 def test_the_image_has_the_python_that_the_targets_run_on() -> None:
     pinned = re.findall(r"/python-(3\.\d+)\.", (ROOT / "tools/requirements/python.txt").read_text())
-    assert pinned == [(ROOT / ".python-version").read_text().strip()] * 2
-
-
-def test_every_dependency_has_a_lower_bound() -> None:
-    pins = lowest_versions(PROJECT["optional-dependencies"])
-    assert [pin for pin in pins if not re.match(r"[\w-]+==\d", pin)] == []
+    assert pinned == re.findall(r"(?m)^version=(.*)", (ROOT / "tools/python.sh").read_text()) * 2
 
 
 def test_an_unchanged_layer_keeps_its_digest_between_commits() -> None:

@@ -32,7 +32,15 @@ TOOLS = (
     "chmod",
     "setsid",
     "tail",
+    "sed",
+    "grep",
 )
+PYTHON = """case $* in
+    -V) echo Python 3.15.1 ;;
+    *executable*) echo "$0" ;;
+    "-m venv"*) mkdir -p "$3"; cp -r bin "$3" ;;
+esac"""
+"""A Python that has any version that is asked for. Its virtual environments have the programs of the folder `bin`."""
 
 
 @pytest.fixture
@@ -45,7 +53,7 @@ def clone(tmp_path: Path) -> Path:
     bin_dir.mkdir()
     for tool in TOOLS:
         (bin_dir / tool).symlink_to(shutil.which(tool) or "/bin/false")
-    put(bin_dir, "python3", 'case "$1" in -V) echo Python 3.14.1 ;; esac')
+    put(bin_dir, "python3", PYTHON)
     put(bin_dir, "id", "echo 0")
     put(bin_dir, "unshare", "exit 0")
     return tmp_path
@@ -75,7 +83,7 @@ def refused(clone: Path, **variables: str) -> str:
 
 def test_an_old_python_is_named_with_the_version_needed(clone: Path) -> None:
     put(clone / "bin", "python3", 'case "$1" in -V) echo Python 3.9.2 ;; *) exit 1 ;; esac')
-    assert "Python 3.14 or newer is needed, this is Python 3.9.2" in refused(clone)
+    assert "Python 3.15 or newer is needed, this is Python 3.9.2" in refused(clone)
 
 
 def test_a_missing_python_is_named_with_its_package(clone: Path) -> None:
@@ -136,16 +144,15 @@ def test_make_image_without_apt_names_the_containerfile(clone: Path, system: str
     assert "Containerfile" in result.stderr
 
 
-def installed_lists(clone: Path, *goals: str, pip_status: int = 0) -> list[str]:
-    """The lists of tools/requirements/ that pip is asked for by the set-up of these goals."""
+def installed_for(clone: Path, *goals: str, uv_status: int = 0) -> list[str]:
+    """What the set-up of these goals installs besides the project's dependencies, for each time that it installs those."""
     (clone / "tools/requirements/debian.txt").write_text("")
-    put(clone / "bin", "python3", '[ "$2" != venv ] || { mkdir -p "$3"; cp -r bin "$3"; }')
     put(clone / "bin", "python", "exit 0")
-    put(clone / "bin", "pip", 'echo "$@" >> asked; exit $PIP_STATUS')
+    put(clone / "bin", "uv", 'echo "$@" >> asked; exit $UV_STATUS')
     (clone / "asked").write_text("")
-    result = set_up(clone, *arguments_for(*goals), PIP_STATUS=str(pip_status))
-    assert result.returncode == pip_status, result.stderr
-    return re.findall(r"tools/requirements/([\w-]+)", (clone / "asked").read_text())
+    result = set_up(clone, *arguments_for(*goals), UV_STATUS=str(uv_status))
+    assert result.returncode == uv_status, result.stderr
+    return re.findall(r"--require-hashes .* pyproject.toml (--all-extras|--\w+ \w+)", (clone / "asked").read_text())
 
 
 def arguments_for(*goals: str) -> list[str]:
@@ -154,60 +161,121 @@ def arguments_for(*goals: str) -> list[str]:
     return re.findall(r"(?m)^sh tools/set-up.sh(.*)", printed)[0].split()
 
 
-def test_make_image_installs_only_pip_and_needs_no_root(clone: Path) -> None:
+def test_make_image_installs_no_library_and_needs_no_root(clone: Path) -> None:
     put(clone / "bin", "id", "echo 1000")
     put(clone / "bin", "apt-get", "exit 1")
-    assert installed_lists(clone, "image") == ["pip"]
-    assert not (clone / ".venv").exists()
+    assert installed_for(clone, "image") == []
+    assert (clone / ".venv/bin/python").exists()
 
 
-def test_the_environment_grows_with_the_goals_and_never_shrinks(clone: Path) -> None:
-    put(clone / "bin", "kubectl", "")
-    put(clone / "bin", "helm", "")
-    assert installed_lists(clone, "deploy") == ["pip", "deploy"]
-    put(clone / "bin", "kubectl", "echo '    auth-provider:'")
-    assert installed_lists(clone, "deploy") == ["auth-provider"]
-    assert installed_lists(clone, "demo") == ["lab"]
-    assert installed_lists(clone, "down") == []
-    assert installed_lists(clone, "deploy", "test-quick") == ["lock"]
-    (clone / "bin/helm").unlink()
-    assert installed_lists(clone, "deploy") == []
-    assert installed_lists(clone) == []
+def test_each_purpose_is_installed_once(clone: Path) -> None:
+    assert installed_for(clone, "deploy") == ["--group deploy"]
+    assert installed_for(clone, "demo") == ["--extra lab"]
+    assert installed_for(clone, "down") == []
+    assert installed_for(clone, "deploy", "test-quick") == ["--all-extras"]
+    assert installed_for(clone, "deploy") == []
+    assert installed_for(clone) == []
+
+
+def test_development_includes_the_lab_and_deploy_but_not_the_manual(clone: Path) -> None:
+    assert installed_for(clone) == ["--all-extras"]
+    assert installed_for(clone, "demo") == installed_for(clone, "deploy") == []
+    assert installed_for(clone, "docs") == ["--group docs"]
+
+
+@pytest.mark.parametrize("changed", ["pyproject.toml", "tools/requirements/lock.txt"])
+def test_changed_dependencies_are_installed(clone: Path, changed: str) -> None:
+    installed_for(clone, "demo")
+    (clone / changed).write_text("# new\n")
+    assert installed_for(clone, "demo") == ["--extra lab"]
 
 
 def test_a_failed_installation_is_repeated(clone: Path) -> None:
-    installed_lists(clone, "demo")
-    assert installed_lists(clone, pip_status=1) == ["lock"]
-    assert installed_lists(clone) == ["lock"]
+    installed_for(clone, "demo")
+    assert installed_for(clone, uv_status=1) == ["--all-extras"]
+    assert installed_for(clone) == ["--all-extras"]
 
 
 def test_macos_can_deploy_but_has_no_lab(clone: Path) -> None:
     put(clone / "bin", "uname", "echo Darwin")
     put(clone / "bin", "id", "echo 501")
     assert "Linux is needed" in refused(clone)
-    assert installed_lists(clone, "deploy") == ["pip", "deploy", "download"]
+    assert installed_for(clone, "deploy") == ["--group deploy"]
 
 
-def chosen_python(clone: Path) -> subprocess.CompletedProcess[str]:
-    command = [clone / "bin/sh", clone / "tools/python.sh"]
+@pytest.mark.parametrize(
+    ("variables", "mirror"),
+    [
+        ({}, "from-pip-conf"),
+        ({"PIP_INDEX_URL": "for-pip"}, "for-pip"),
+        ({"PIP_INDEX_URL": "for-pip", "UV_DEFAULT_INDEX": "for-uv"}, "for-uv"),
+    ],
+)
+def test_uv_uses_the_mirror_of_pip(clone: Path, variables: dict[str, str], mirror: str) -> None:
+    put(clone / "bin", "uv", 'echo "$UV_DEFAULT_INDEX"')
+    (clone / "pip.conf").write_text("[global]\nindex-url = from-pip-conf\n")
+    put(clone / "bin", "python", f'exec {sys.executable} "$@"')
+    environment = {"PATH": str(clone / "bin"), "PIP_CONFIG_FILE": str(clone / "pip.conf")}
+    command = [clone / "bin/sh", clone / "tools/uv.sh", clone / "bin/python"]
+    assert subprocess.check_output(command, env=environment | variables, text=True) == f"{mirror}\n"
+
+
+@pytest.mark.parametrize("hosts", ["a.example b.example:8443", "\n  a.example\n  b.example:8443"])
+def test_uv_trusts_the_hosts_that_pip_trusts(clone: Path, hosts: str) -> None:
+    put(clone / "bin", "uv", 'echo "$UV_INSECURE_HOST"')
+    (clone / "pip.conf").write_text(f"[global]\ntrusted-host = {hosts}\n")
+    put(clone / "bin", "python", f'exec {sys.executable} "$@"')
+    environment = {"PATH": str(clone / "bin"), "PIP_CONFIG_FILE": str(clone / "pip.conf")}
+    command = [clone / "bin/sh", clone / "tools/uv.sh", clone / "bin/python"]
+    assert subprocess.check_output(command, env=environment, text=True) == "a.example b.example:8443\n"
+
+
+def chosen_python(clone: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [clone / "bin/sh", clone / "tools/python.sh", *arguments]
     return subprocess.run(command, env={"PATH": str(clone / "bin")}, capture_output=True, text=True, check=False)
 
 
-def test_an_installed_python_of_the_right_version_is_preferred(clone: Path) -> None:
-    (clone / "bin/python3.14").symlink_to(sys.executable)
-    assert chosen_python(clone).stdout == f"{os.path.realpath(sys.executable)}\n"
+def put_python(clone: Path, name: str, minor: int) -> Path:
+    """Add a real Python that claims to be this version."""
+    path = clone / "bin" / name
+    claim = f"import sys; sys.version_info = (3, {minor}, 0); sys.executable = '{path}'"
+    put(path.parent, name, f'[ "$1" != -c ] || exec {sys.executable} -S -c "{claim}; $2"\n{PYTHON}')
+    return path
+
+
+@pytest.mark.parametrize("name", ["python3.15", "python3"])
+def test_the_targets_take_an_installed_python_of_the_images_version(clone: Path, name: str) -> None:
+    for_coverage = put_python(clone, "python3.14", 14)
+    put_python(clone, "python3", 11)
+    for_users = put_python(clone, name, 15)
+    assert chosen_python(clone).stdout == f"{for_users}\n"
+    assert chosen_python(clone, "--coverage").stdout == f"{for_coverage}\n"
+
+
+@pytest.mark.parametrize("selected", ["3.15", "3.12"])
+def test_pyenv_needs_no_python_of_the_version_file(clone: Path, selected: str) -> None:
+    """Its shims take PYENV_VERSION, else the folder's .python-version, else the global choice."""
+    installed = put_python(clone, "installed", 15)
+    version = f"${{PYENV_VERSION:-$(cat .python-version || echo {selected})}}"
+    for name in ("python3", "python3.15"):
+        put(clone / "bin", name, f'[ "{version}" = 3.15 ] && exec {installed} "$@"')
+    assert chosen_python(clone).stdout == f"{installed}\n"
 
 
 def test_a_failed_download_of_python_is_repeated_and_a_finished_one_is_not(clone: Path) -> None:
-    put(clone / "bin", "python3", '[ "$2" != venv ] || { mkdir -p "$3"; cp -r bin "$3"; }')
-    put(clone / "bin", "pip", "exit 0")
-    put(clone / "bin", "python", 'mkdir "$3"; exit 1')
+    put_python(clone, "python3", 11)
+    earlier_download = clone / ".python/bin/python3.14"
+    earlier_download.parent.mkdir(parents=True)
+    earlier_download.touch()
+    put(clone / "bin", "uv", "exit 0")
+    put(clone / "bin", "python", '[ "$2" != install ] || mkdir -p "$4"; exit 1')
     failed = chosen_python(clone)
     assert (failed.returncode, failed.stdout) == (2, "")
-    put(clone / "bin", "python", 'mkdir -p "$3/ssl"')
-    assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
+    put(clone / "bin", "python", '[ "$2" != install ] || mkdir -p "$4/ssl"')
+    assert chosen_python(clone).stdout == f"{clone}/.python/3.15/bin/python3.15\n"
     put(clone / "bin", "python", "exit 1")
-    assert chosen_python(clone).stdout == f"{clone}/.python/bin/python3.14\n"
+    assert chosen_python(clone).stdout == f"{clone}/.python/3.15/bin/python3.15\n"
+    assert earlier_download.exists(), "an lbctl from pipx may run on it"
 
 
 def test_a_dead_apt_source_does_not_stop_the_installation(clone: Path) -> None:

@@ -71,15 +71,20 @@ def test_each_tier_collects_from_all_folders(target, left_out):
 
 def test_the_workflow_runs_the_jobs_of_both_tiers():
     workflow = yaml.safe_load((ROOT / ".github/workflows/test.yaml").read_text())
-    assert set(workflow["jobs"]["test"]["strategy"]["matrix"]["target"]) == {*jobs_of("test"), *jobs_of("test-system")}
+    assert set(workflow["jobs"]["test"]["strategy"]["matrix"]["target"]) == {
+        *jobs_of("test"),
+        "coverage",
+        *jobs_of("test-system"),
+    }
 
 
 @pytest.mark.parametrize(
     ("arguments", "failing", "expected"),
     [
-        ([], "", ["test", "test-system"]),
+        ([], "", ["test", "coverage", "test-system"]),
         ([], "test", ["test"]),
-        ([], "test-system", ["test", "test-system"]),
+        ([], "coverage", ["test", "coverage"]),
+        ([], "test-system", ["test", "coverage", "test-system"]),
         (["all"], "", ["test-all"]),
     ],
 )

@@ -6,8 +6,10 @@ import math
 import pytest
 
 from lbctl.analysis.nodes import node_health
+from metallb_py.kernel.netfilter.program import ProgramError
 from speaker.steering.guard import RENEW_S
 from tests.support.simulated_cluster import diagnosis, story
+from tests.support.simulated_cluster.netfilter import GuardNft
 from tests.support.simulated_cluster.scripts.controls import run
 
 IP = story.Ip(host=70, mode="layer2", policy="Cluster", workloads=("web",))
@@ -64,6 +66,25 @@ def test_a_node_that_cannot_load_its_guard_is_not_checked_and_lbctl_says_why():
     simulate(script)
 
 
+@pytest.mark.parametrize("expression", ["limit rate", "reject"])
+def test_a_kernel_that_cannot_refuse_connections_gets_the_rest_of_the_guard(monkeypatch, expression):
+    def without_module(method):
+        async def attempt(table, rules):
+            if expression in str(rules.chains):
+                raise ProgramError("nft", 1, "Error: Could not process rule: No such file or directory")
+            await method(table, rules)
+
+        return attempt
+
+    async def script(controls):
+        await asyncio.sleep(70)
+        assert checked(controls) == NODES
+
+    monkeypatch.setattr(GuardNft, "check", without_module(GuardNft.check))
+    monkeypatch.setattr(GuardNft, "load", without_module(GuardNft.load))
+    simulate(script)
+
+
 def test_a_node_that_stops_forwarding_is_blamed_only_while_checks_can_clear_it():
     async def script(controls):
         node = controls.node("n2")
@@ -93,7 +114,7 @@ def test_the_guard_returns_after_a_flush_stays_in_a_restart_and_goes_in_an_unins
         assert node.guarded_until > controls.world.now
 
         monkeypatch.setattr(controls.cluster.control_plane, "_sync_daemon_set", lambda *_: None)  # It has been deleted.
-        await asyncio.gather(*map(controls.delete_speaker, controls.nodes))
+        await controls.uninstall()
         assert [node.guarded_until for node in controls.nodes] == [-math.inf] * 3
 
     simulate(script)

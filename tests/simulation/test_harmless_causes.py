@@ -235,7 +235,7 @@ def lost_s(outcome):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("recommended", [False, True], ids=["default", "recommended"])
+@pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 @pytest.mark.parametrize("name", CASES)
 def test_a_harmless_cause_does_no_harm(name, recommended, seed):
     cause = (CAUSES | FURTHER_CAUSES)[name]

@@ -8,6 +8,7 @@ import pytest
 from lab.clients.kubectl import custom_resource
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
 from speaker.bgp.advertising import routes
+from speaker.bgp.announcer import StartUp
 from speaker.decide.time_limits import ANSWER_S
 from speaker.layer2.probe.arp_probe import CONFLICT_DETECTION_SCHEDULE
 from speaker.steering.forwarding.tunnel.peer_tests import FAST_S, FIRST_ATTEMPTS
@@ -121,7 +122,7 @@ class History:
             await asyncio.sleep(POLL_S)
             for node, speaker in self._controls.speakers().items():
                 world = speaker.reconciler.world
-                has_started = speaker.bgp.announcer._complete and not speaker.reconciler.plan_pending()
+                has_started = speaker.bgp.announcer.start_up is StartUp.COMPLETE and not speaker.reconciler.plan_pending()
                 if not has_started or FIRST in node.dead_links or self._judged.get(node) is world:
                     continue
                 self._judged[node] = world

@@ -87,7 +87,7 @@ async def timers_fired(process):
     return len(fired)
 
 
-@pytest.mark.parametrize(("recommended", "limit"), [(False, 120), (True, 180)], ids=["default", "recommended"])
+@pytest.mark.parametrize(("recommended", "limit"), [(False, 120), (True, 180)], ids=["basic", "recommended"])
 def test_an_idle_speaker_seldom_wakes_up(recommended, limit):
     """The limits leave no room for another poll in every second."""
 

@@ -9,7 +9,7 @@ from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.control_plane import NODES
 from tests.support.simulated_cluster.scripts.controls import run
 
-BOTH_INSTALLS = pytest.mark.parametrize("recommended", [False, True], ids=["default", "recommended"])
+BOTH_INSTALLS = pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 
 
 def layout(recommended):

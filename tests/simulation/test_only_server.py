@@ -107,6 +107,39 @@ def test_a_pod_without_a_service_gets_the_connections_to_a_reused_ip():
     run(script)
 
 
+async def reboot_twice(site, heir):
+    """Reboot the server, give the lost backend's IP to a Pod of the workload `heir`, and reboot again within the backoff."""
+    old_ips = site.lost.ips
+    await site.reboot_server()
+    (pod,) = site.cluster.control_plane.pods_of(heir, site.server)
+    pod.ips = old_ips
+    await site.wait_for_api()
+    await asyncio.sleep(70)
+    assert site.reached_at_lost_ip() is pod
+    await site.reboot_server()
+
+
+def test_an_ip_that_its_pod_got_back_is_redirected_after_the_next_boot():
+    """k3s-killall.sh deletes the node's record of Pod IPs, so the new Pods get the old ones."""
+
+    async def script(site):
+        await reboot_twice(site, BACKEND)
+        await site.assert_nothing_fails(60)
+
+    run(script)
+
+
+def test_an_ip_that_two_workloads_have_had_is_not_redirected_after_the_next_boot():
+    """An ingress controller with a stale watch may mean either."""
+
+    async def script(site):
+        await reboot_twice(site, "dns")
+        await asyncio.sleep(5)
+        assert site.reached_at_lost_ip() not in site.cluster.control_plane.pods_of("dns")
+
+    run(script)
+
+
 def test_a_new_speaker_resets_the_connections_that_were_redirected_from_an_old_ip():
     async def script(site):
         await site.reboot_server()

@@ -43,7 +43,7 @@ def test_the_other_of_two_nodes_advertises_within_a_second_of_a_shutdown(hosts_a
         await asyncio.sleep(5)  # n2 sees that the speaker Pod on n1 is ready.
         node = controls.node("n1")
         node.kubelet.process.kill()
-        node.speaker.terminate()
+        node.speaker.terminate_alone()
         await controls.wait_for(lambda: "n1" not in next_hops(controls))
         assert await controls.world.until(lambda: next_hops(controls) == ("n2",), 1)
         controls.cluster.power_off(node)

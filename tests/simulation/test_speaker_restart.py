@@ -2,13 +2,11 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from speaker.decide.time_limits import PATIENCE_S, REPLACEMENT_S
 from tests.support.simulated_cluster import plan, story
 from tests.support.simulated_cluster.plan import FIRST
-from tests.support.simulated_cluster.pods import SYSTEM
 from tests.support.simulated_cluster.run import run_story
 from tests.support.simulated_cluster.scripts.controls import run
 from tests.support.simulated_cluster.story import Ip, Layout, Story
@@ -108,48 +106,83 @@ def test_without_traffic_steering_a_shared_ip_moves_at_once():
     run(layout(SHARED, recommended=False), script)
 
 
-@pytest.mark.parametrize("uninstalls", [False, True], ids=["rollout", "uninstall"])
-def test_the_kernel_of_the_only_node_answers_unless_the_speaker_has_lost_its_permissions(uninstalls):
-    async def script(controls):
-        await controls.wait_for_pods()
-        await asyncio.sleep(10)
-        n1 = controls.node("n1")
-        if uninstalls:  # Helm deletes the DaemonSet first.
-            own_pod = f"/api/v1/namespaces/{SYSTEM}/pods/{n1.speaker.pod.name}"
-            controls.world.after(0.7, controls.cluster.api.forbidden.append, own_pod)
-        await controls.delete_speaker(n1)
-        assert answering(controls, EVERYWHERE) == (set() if uninstalls else {"kernel of n1"})
-        assert (n1.kernel_answers is None) == uninstalls
-
-    run(layout(EVERYWHERE, nodes=1), script)
-
-
-def test_an_uninstall_leaves_no_answers_behind():
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_kernel_answers_after_all_speakers_were_deleted_at_once(nodes):
     async def script(controls):
         await controls.wait_for_pods()
         await asyncio.sleep(10)
         await asyncio.gather(*map(controls.delete_speaker, controls.nodes))
-        assert [node.kernel_answers for node in controls.nodes] == [None] * 3
+        await asyncio.sleep(20)
+        assert answering(controls, SINGLE_POD) == {"kernel of n1"}
+        assert all(node.tunnel and node.guarded_until > controls.world.now for node in controls.nodes)
+        await asyncio.sleep(REPLACEMENT_S)
+        assert controls.stage.clients.ask(plan.external_ips(SINGLE_POD)[0], FIRST) == []
+
+    run(layout(SINGLE_POD, nodes=nodes), script)
+
+
+def test_the_refused_token_of_a_pod_that_is_deleted_by_force_is_no_uninstall():
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(10)
+        n1 = controls.node("n1")
+        path = n1.speaker.pod.path
+        controls.world.after(0.1, controls.cluster.api.delete, path)
+        controls.world.after(0.1, controls.cluster.api.forbidden.append, path)
+        await controls.delete_speaker(n1)
+        assert n1.tunnel is not None
+        assert answering(controls, SINGLE_POD) == {"kernel of n1"}
 
     run(layout(SINGLE_POD), script)
 
 
-def test_a_speaker_of_0_14_that_asks_for_a_stand_in_is_refused_at_once():
-    request = {"type": "hold-request/v1", "interfaces": [], "services": ["default/dns"], "gateways": []}
+def test_a_refusal_in_a_rollout_is_no_uninstall():
+    """An API server that has just started refuses requests until it has read the roles."""
 
     async def script(controls):
         await controls.wait_for_pods()
-        asking = controls.speakers()[controls.node("n1")].membership.memberlist
-        record = asking.record
-        replies = []
+        await asyncio.sleep(10)
+        n1 = controls.node("n1")
+        controls.cluster.api.forbidden.append(n1.speaker.pod.path)
+        await controls.delete_speaker(n1)
+        assert n1.tunnel is not None
+        assert answering(controls, SINGLE_POD) == {"kernel of n1"}
 
-        def overhear(event):
-            replies.append(getattr(event, "payload", None))
-            record(event)
+    run(layout(SINGLE_POD), script)
 
-        asking.record = overhear
-        asking.send_to_node("n2", msgspec.json.encode(("n1", request)))
-        await asyncio.sleep(0.1)
-        assert b'["n2",{"type":"hold-rejected/v1"}]' in replies
 
-    run(layout(EVERYWHERE), script)
+def test_an_uninstall_is_recognized_if_the_other_pods_are_deleted_later():
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(10)
+        n1, *others = controls.nodes
+        controls.cluster.api.forbidden.append(n1.speaker.pod.path)
+        first = asyncio.create_task(controls.delete_speaker(n1))
+        await asyncio.sleep(3)
+        await asyncio.gather(first, *map(controls.delete_speaker, others))
+        assert (n1.tunnel, n1.kernel_answers) == (None, None)
+
+    run(layout(SINGLE_POD), script)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_the_last_speaker_does_not_delay_its_successor_while_its_routes_are_gone(nodes):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(20)
+        began_at = controls.world.now
+        await asyncio.gather(*map(controls.delete_speaker, controls.nodes))
+        assert controls.world.now - began_at < 2
+
+    run(layout(Ip(host=73, mode="bgp", policy="Cluster", workloads=("dns",)), nodes=nodes), script)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_uninstall_leaves_no_answers_behind(nodes):
+    async def script(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(10)
+        await controls.uninstall()
+        assert [node.kernel_answers for node in controls.nodes] == [None] * nodes
+
+    run(layout(SINGLE_POD, nodes=nodes), script)

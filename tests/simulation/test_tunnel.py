@@ -189,16 +189,22 @@ def test_a_node_whose_speaker_does_not_return_keeps_its_connections_and_swallows
     run(layout_with_homes(2, recommended=True), script)
 
 
-@pytest.mark.parametrize("has_services", [True, False])
-def test_speakers_that_are_all_deleted_remove_only_a_tunnel_that_no_node_forwards_to(has_services):
+@pytest.mark.parametrize("mode", ["layer2", "bgp-graceful"])
+@pytest.mark.parametrize("is_tainted", [False, True])
+def test_an_uninstall_removes_the_tunnel_and_the_forwarding_rules_although_ips_have_rings(mode, is_tainted):
     async def script(controls):
         await controls.wait_for_pods()
-        await asyncio.sleep(10)
-        await asyncio.gather(*map(controls.delete_speaker, controls.nodes))
-        assert {node.tunnel is not None for node in controls.nodes} == {has_services}
+        await asyncio.sleep(20)
+        if is_tainted:
+            taint = {"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}
+            controls.cluster.api.patch("/api/v1/nodes/n1", {"spec": {"taints": [taint]}})
+            await asyncio.sleep(1)
+        assert all(node.tunnel and node.tables.get("netdev") for node in controls.nodes)
+        await controls.uninstall()
+        assert not any(node.tunnel or node.tables.get("netdev") for node in controls.nodes)
 
     layout = layout_with_homes(3, recommended=True, direct=True)
-    run(layout if has_services else replace(layout, ips=()), script)
+    run(replace(layout, ips=tuple(replace(ip, mode=mode) for ip in layout.ips)), script)
 
 
 def test_a_node_takes_no_share_while_it_cannot_reply_to_remote_clients():

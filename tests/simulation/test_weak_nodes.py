@@ -14,7 +14,7 @@ from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_h
 
 SEEDS = range(int(os.environ.get("SEEDS", "3" if LONG else "1")))
 SIZES = [2, 3, 5] if LONG or len(SEEDS) > 1 else [2, 3]
-both_installs = pytest.mark.parametrize("recommended", [False, True], ids=["default", "recommended"])
+both_installs = pytest.mark.parametrize("recommended", [False, True], ids=["basic", "recommended"])
 
 
 def simulate(script, nodes=3, *, recommended=False, **site):

@@ -112,7 +112,9 @@ def a_service(
         deprecated_annotations=deprecated,
         keep_for_s=keep_for_s,
         retention_problem=retention_problem,
-        recorded=Recorded(addresses(holds), None if pool is None else PoolName(pool), plain),
+        recorded=Recorded(
+            addresses(holds), None if pool is None else PoolName(pool), plain, noted_ips=addresses(holds if pool else "")
+        ),
     )
 
 

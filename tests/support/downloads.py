@@ -22,6 +22,7 @@ KUBERNETES: Final = os.environ.get("METALLB_KUBERNETES", binaries.KUBERNETES)
 """The version for tests/cluster."""
 PROXY_MODE: Final = os.environ.get("METALLB_PROXY_MODE", "iptables")
 CNI: Final = Cni(os.environ.get("METALLB_CNI", Cni.FLANNEL))
+USE_HELM_3: Final = ("test_switch.py", "test_extra_objects.py", "test_helm.py")
 USE_FIREWALLS: Final = ("test_node_profiles.py", "test_api_ip_profiles.py")
 
 
@@ -39,7 +40,7 @@ def needed_by(items: Sequence[pytest.Item]) -> Iterator[Callable[[], object]]:
         yield binaries.install
     if any(test.path.name == "test_traefik_routing.py" for test in tests):
         yield binaries.traefik
-    if any(test.path.name == "test_switch.py" for test in system_tests):
+    if any(test.path.name in USE_HELM_3 for test in system_tests):
         yield binaries.oldest_helm
     if lacking("root"):
         return

@@ -122,7 +122,7 @@ def _check(cluster: Cluster, options: Options) -> Plan:
         pool.require_no_conflict(ranges, pools, cluster.items("services", "--all-namespaces"))
         advertisements = cluster.items("l2advertisements.metallb.io,bgpadvertisements.metallb.io", "-n", release.namespace)
         pool_commands = pool.prepare(cluster, release.namespace, ranges, pools, advertisements)
-    has_pool = bool(pools or ranges)
+    has_pool = bool(pools or ranges) or "IPAddressPool" in str(merged.values.get("extraObjects"))
     if options.ingress:
         if not has_pool:
             raise DeployError("INGRESS=1 needs an external IP, but there is no pool", "Add POOL=FIRST_IP-LAST_IP.")

@@ -13,7 +13,7 @@ from tools.release.product import ROOT
 
 FOR_OTHER_PROGRAMS: Final = re.compile(
     r"KUBECONFIG|PATH|HOME|TMPDIR|SHELL|LANG|\w*PYTHON\w*|\w+_(PROXY|proxy)|SOURCE_DATE_EPOCH|REGISTRY_AUTH_FILE|HELM_(?!NAMESPACE)\w+"
-    r"|(AWS|AZURE|BUILDAH|BUILDKIT|BUILDX|CLOUDSDK|GOOGLE|REQUESTS|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|XDG)_\w+"
+    r"|(AWS|AZURE|BUILDAH|BUILDKIT|BUILDX|CLOUDSDK|GOOGLE|REQUESTS|CONTAINER[DS]?|DOCKER|KIND|KUBEBUILDER|LC|METALLB|MINIKUBE|PIP|SSH|SSL|UV|XDG)_\w+"
 )
 """The variables that are allowed on make's command line because make passes them on to the programs that we run."""
 SYNONYMS: Final = {
@@ -48,9 +48,7 @@ def require_known(typed: Iterable[str], known: Collection[str]) -> None:
         if name in known or FOR_OTHER_PROGRAMS.fullmatch(name):
             continue
         remedy = f"It takes {', '.join(known)}. Put a variable for another program before `make`."
-        if name == "STRICT_NETWORK":
-            remedy = "Omit it: speakers no longer send frames with other hosts' addresses."
-        elif variable := meant(name, known):
+        if variable := meant(name, known):
             remedy = f"Did you mean {variable}?"
         raise DeployError(f"make deploy has no variable {name}", remedy)
 

@@ -1,6 +1,6 @@
 """`python3 -m tools.release`: builds release files; see --help. Makefile, Containerfile and the workflows call it.
 
-The Containerfile and the workflows have only the standard library and pip, so no import of this module may need more.
+The Containerfile and the workflows have only the standard library and uv, so no import of this module may need more.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from tools.release.product import ROOT
 CHANNEL: Final = "https://conda.anaconda.org/conda-forge"
 PINS: Final = ROOT / "tools" / "requirements" / "python.txt"
 PYTHON: Final[str] = re.findall(r"/python-(3\.\d+)\.", PINS.read_text(encoding="utf-8"))[0]
-"""The version in the image, such as 3.14."""
+"""The version in the image, such as 3.15."""
 SUBDIRS: Final = {"amd64": "linux-64", "arm64": "linux-aarch64"}
 PREFIX: Final = "usr/local"
 STALLED_S: Final = 60

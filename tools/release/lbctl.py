@@ -16,12 +16,12 @@ from tools.release.product import ROOT
 from tools.release.wheels import download
 
 SYSTEMS: Final = {
-    "linux-x86_64": ["manylinux_2_17_x86_64", "manylinux2014_x86_64", "manylinux_2_28_x86_64"],
-    "linux-aarch64": ["manylinux_2_17_aarch64", "manylinux2014_aarch64", "manylinux_2_28_aarch64"],
-    "darwin-x86_64": [f"macosx_{version}_x86_64" for version in ("10_9", "10_12", "10_13", "10_15", "11_0")],
-    "darwin-arm64": ["macosx_11_0_arm64"],
+    "linux-x86_64": "x86_64-manylinux_2_28",
+    "linux-aarch64": "aarch64-manylinux_2_28",
+    "darwin-x86_64": "x86_64-apple-darwin",
+    "darwin-arm64": "aarch64-apple-darwin",
 }
-"""The wheels for each system and machine, by Python's names."""
+"""uv's name for each system and machine, by Python's names."""
 PYTHONS: Final = ("3.14", "3.15")
 PURE: Final = (
     "aiohappyeyeballs", "aiohttp", "aiosignal", "attr", "frozenlist", "idna", "multidict", "prometheus_client", "propcache",
@@ -37,9 +37,9 @@ def lbctl(cache: Path) -> bytes:
     for wheel in download(SYSTEMS["linux-x86_64"], PYTHONS[0], cache / "pure").values():
         files |= {path: file for path, file in wheel.items() if _is_needed_and_pure(path)}
     files |= package_files(ROOT, OURS)
-    for system, platforms in SYSTEMS.items():
+    for system, target in SYSTEMS.items():
         for python in PYTHONS:
-            msgspec_wheels = download(platforms, python, cache / f"msgspec-{system}-{python}", only="msgspec")
+            msgspec_wheels = download(target, python, cache / f"msgspec-{system}-{python}", only="msgspec")
             for name, wheel in msgspec_wheels.items():
                 native = f"native/{name}-{system}-{python}"
                 files |= {f"{native}/{path}": file for path, file in wheel.items() if ".dist-info/" not in path}

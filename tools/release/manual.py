@@ -307,7 +307,8 @@ def values_page() -> str:
         "charts/metallb-py",
         "# Helm values",
         "",
-        "To change a value, add it to [`values.yaml`](../how-to/install.md#your-values), and run `make deploy` again.",
+        "To change a value, add it to [`values.yaml`](../how-to/install.md#your-values), and "
+        "[upgrade the release](../how-to/install.md#upgrade). With Argo CD or Flux, change it [in Git](../how-to/gitops.md).",
         "",
         "The chart accepts the values of MetalLB's charts 0.13 to 0.16. Helm's output lists the keys that have no effect.",
         *lines,

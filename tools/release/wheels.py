@@ -1,4 +1,4 @@
-"""The image's PyPI layer: the wheels in tools/requirements/runtime.txt, verified by their hashes."""
+"""The image's PyPI layer: the dependencies in pyproject.toml, verified by their hashes in the lock file."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import platform
 import re
 import subprocess
 import sys
-import zipfile
-from collections.abc import Sequence
+from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from typing import Final
 
@@ -17,10 +16,12 @@ from tools.release.product import ROOT
 
 PACKAGES: Final = f"{PREFIX}/lib/python{PYTHON}/site-packages"
 MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
+LOCK: Final = ROOT / "tools" / "requirements" / "lock.txt"
+NOT_IN_IMAGE: Final = LOCK.with_name("not-in-image.txt")
 UNUSED: Final = re.compile(
-    r".*\.(pyi|pyx|pxd|c|h)$|(.*/)?tests?/|[^/]+\.data/(scripts|data|headers)/|[^/]+\.dist-info/(RECORD|REQUESTED)"
+    r".*\.(pyi|pyx|pxd|c|h)$|(.*/)?tests?/|(bin|etc|include|share)/|[^/]+\.dist-info/(INSTALLER|RECORD|REQUESTED)"
 )
-"""Files to leave out: types, C sources, tests, and commands that contain the path of another interpreter."""
+"""Files to leave out: types, C sources, tests, examples, and commands that contain the path of another interpreter."""
 
 
 def host_architecture() -> str:
@@ -31,54 +32,31 @@ def host_architecture() -> str:
 
 def wheels(architecture: str, folder: Path) -> dict[str, Tree]:
     """Return the wheels for an architecture: name and version → their files below PACKAGES."""
-    machine = MACHINES[architecture]
-    platforms = [f"manylinux_2_{minor}_{machine}" for minor in range(36, 16, -1)]
-    platforms.append(f"manylinux2014_{machine}")
     installed = {}
-    for name, files in download(platforms, PYTHON, folder / "wheels").items():
+    for name, files in download(f"{MACHINES[architecture]}-manylinux_2_36", PYTHON, folder / "wheels").items():
         installed[name] = {f"{PACKAGES}/{path}": file for path, file in files.items()}
     return installed
 
 
-def download(platforms: Sequence[str], python: str, folder: Path, *, only: str = "") -> dict[str, Tree]:
-    """Return the wheels of the lock file for a platform, or one of them: name and version → their files."""
-    lock = (ROOT / "tools" / "requirements" / "runtime.txt").read_text(encoding="utf-8")
+def download(target: str, python: str, folder: Path, *, only: str = "") -> dict[str, Tree]:
+    """Return the image's libraries for a platform as uv names it, or one of them: name and version → their files."""
+    wanted = [f"--requirements={ROOT / 'pyproject.toml'}", f"--excludes={NOT_IN_IMAGE}"]
     if only:
-        lock = "".join(re.findall(rf"^{only}==.*\n(?: .*\n)*", lock, re.MULTILINE))
-    arguments = [
-        "--quiet",
-        "--disable-pip-version-check",
-        "--no-deps",
-        "--require-hashes",
-        "--only-binary=:all:",
-        "--implementation=cp",
-    ]
-    arguments += [f"--python-version={python}", *(f"--platform={name}" for name in platforms)]
+        wanted = re.findall(rf"(?m)^{only}==\S+", LOCK.read_text(encoding="utf-8"))
+    arguments = [*wanted, f"--python-platform={target}", f"--python-version={python}"]
 
-    def get(to: Path) -> None:
-        wanted = to / "wanted.txt"
-        wanted.write_text(lock, encoding="utf-8")
-        command = [sys.executable, "-m", "pip", "download", *arguments, f"--dest={to}", f"--requirement={wanted}"]
-        if subprocess.run(command, check=False).returncode:
-            raise SystemExit(
-                f"pip could not get the wheels of tools/requirements/runtime.txt for {platforms[0]}, Python {python}"
-            )
+    def install(to: Path) -> None:
+        uv = ["sh", str(ROOT / "tools" / "uv.sh"), sys.executable]
+        locked = [f"--constraints={LOCK}", "--require-hashes", "--only-binary=:all:"]
+        if subprocess.run([*uv, "pip", "install", "--quiet", f"--target={to}", *locked, *arguments], check=False).returncode:
+            raise SystemExit(f"cannot get the locked wheels for {target}, Python {python}")
 
-    cache_key = (lock + " ".join(arguments)).encode()
-    downloads = cached_dir(folder.parent, folder.name, cache_key, get)
-    return {_name_and_version(wheel): _files(wheel) for wheel in sorted(downloads.glob("*.whl"))}
+    cache_key = LOCK.read_bytes() + NOT_IN_IMAGE.read_bytes() + f"{only} {target} {python}".encode()
+    installed = cached_dir(folder.parent, folder.name, cache_key, install)
+    libraries = {f"{library.name}-{library.version}": _files(library) for library in distributions(path=[str(installed)])}
+    return dict(sorted(libraries.items()))
 
 
-def _name_and_version(wheel: Path) -> str:
-    name, version, *_ = wheel.name.split("-")
-    return f"{name}-{version}"
-
-
-def _files(wheel: Path) -> Tree:
-    tree = {}
-    with zipfile.ZipFile(wheel) as content:
-        for entry in content.infolist():
-            if not entry.is_dir() and not UNUSED.match(entry.filename):
-                path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", entry.filename)
-                tree[path] = File(content.read(entry))
-    return tree
+def _files(library: Distribution) -> Tree:
+    needed = [path for path in library.files or () if not UNUSED.match(str(path))]
+    return {str(path): File(path.read_binary()) for path in needed}

@@ -90,6 +90,16 @@ affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{/* The variable with memberlist's address, for both containers of a speaker. It takes `speaker.memberlist`. */}}
+{{- define "metallb-py.bindAddress" -}}
+- name: METALLB_ML_BIND_ADDR
+  {{- with .mlBindAddrOverride }}
+  value: {{ quote . }}
+  {{- else }}
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+  {{- end }}
+{{- end }}
+
 {{/* The timing fields that are set in a probe's values. */}}
 {{- define "metallb-py.probeTiming" -}}
 {{- $timing := dict }}

@@ -106,10 +106,6 @@ off does not get its permissions. `.Overridden` gets the values that `true` chan
     {{- $_ := merge $prometheus (pick . "serviceAccount" "namespace") }}
   {{- end }}
 {{- end }}
-{{- /* Retired values. `--reuse-values` carries their old defaults along for ever, so they are not listed as ignored. */}}
-{{- range list "strictNetwork" "speaker.standIn" "speaker.steeringProbes" }}{{ $_ := unset $.Ignored . }}{{ end }}
-{{- /* Stored values may ask for this, which always happens. */}}
-{{- if .Values.crds.keep }}{{ $_ := unset .Ignored "crds.keep" }}{{ end }}
 {{- /* One port serves all probes. */}}
 {{- range $component := list "controller" "speaker" }}
   {{- with get $.Values $component }}

@@ -17,13 +17,6 @@
   {{- fail "trafficSteering.enabled needs memberlist to follow the other nodes: set speaker.memberlist.enabled=true" }}
 {{- end }}
 
-{{- if and (eq (toString (get .Values "strictNetwork")) "map[enabled:true]") .Values.image.tag }}
-  {{- $running := toJson .Running.workloads.speaker }}
-  {{- if and (contains "--strict-network" $running) (contains (printf ":%s\"" .Values.image.tag) $running) }}
-    {{- fail "image.tag still names the running image, which would send frames with foreign addresses under this chart: set it to this version's image, or remove strictNetwork if it is that already" }}
-  {{- end }}
-{{- end }}
-
 {{- if and .Running.naming (ne .Running.naming .Names.scheme) }}
   {{- fail (printf "naming: changing it would replace all speakers at once. Set naming=%s, which this release uses" .Running.naming) }}
 {{- end }}

@@ -12,7 +12,7 @@ The states of an IP. They overlap: a shared IP can be held by one Service and re
     taken     Held or retained.
     shareable A held IP that further Services with the same sharing key may get.
     free      In a pool, and neither taken nor skipped.
-    deferred  The last IP of a deleted Service (last_ips.py). If it is free, it comes after all others.
+    deferred  An IP that a Service has given up (last_ips.py). If it is free, it comes after all others.
     orphaned  An IPv6 address that is in no pool, as after a change of the prefix.
 
 Other terms:
@@ -121,6 +121,7 @@ class Ledger:
         self.pools: Mapping[PoolName, Pool] = config.pools
         self.broken_pools = config.broken_pools
         """The names of the pools that exist, but have no valid version."""
+        self.intended_pools = config.intended_pools
         self.doubt = doubt
         """Which missing pools may yet appear, for example during a restore (pool_changes.py)."""
         by_priority = sorted(config.pools.values(), key=_preference)

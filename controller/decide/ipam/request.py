@@ -45,12 +45,12 @@ class Request(msgspec.Struct, frozen=True):
         previous: the IPs that it lost earlier. They are not kept, so others may have them now.
 
     More about those IPs:
-        awaited: those previous IPs that it lost only because their pool disappeared.
+        awaited: those previous IPs that it lost only because their pool disappeared, or in an edit that may not be over.
         given_up: whether the user has changed the request since it had the previous IPs.
         last_pool: the pool that assigned the `displaced` IPs.
-        restricted_pool: the pool with serviceAllocation that its latest IPs came from, however long ago.
+        restricted_pool: the restricted pool that its latest IPs came from, however long ago.
 
-    `last` are the IPs that a deleted Service of this name had (last_ips.py). They are not its own:
+    `last` are the IPs that a Service of this name has given up (last_ips.py), latest first. They are not its own:
     it only prefers them among the IPs that any new Service with this request could get.
     """
 

@@ -19,8 +19,10 @@ from controller.decide.current_ips import (
 from controller.decide.decision import (
     Decision,
 )
+from controller.decide.last_ips import Last
 from controller.decide.overwritten import overwritten_ips
 from controller.decide.planning.state import Pass
+from controller.decide.reason import Reason
 from controller.decide.world import (
     Recorded,
     Service,
@@ -34,6 +36,8 @@ def settle_all(state: Pass, keys: Iterable[ServiceKey]) -> None:
     for service in sorted(services, key=partial(_users_first, state)):
         state.waiting.discard(service.key)
         result = state.catching_errors(_settle, service)
+        if not isinstance(result, Decision) or result.reason not in {Reason.HANDS_OVER, Reason.OTHER_CLASS}:
+            _remember_released_ips(state, service)
         if isinstance(result, Decision):
             state.decisions[service.key] = result
             if wants_second_family(service, result):
@@ -41,6 +45,22 @@ def settle_all(state: Pass, keys: Iterable[ServiceKey]) -> None:
                 state.needs_ip[service.key] = ()
         else:
             state.needs_ip[service.key] = result  # The Events about any IPs that it lost.
+
+
+def _remember_released_ips(state: Pass, service: Service) -> None:
+    """Remember the IPs that the Service no longer holds, before step 2 can hand them out."""
+    status = state.writes.assumed(service)
+    was_cleared_by_hand = service.load_balancer and not status.addresses
+    before = state.stored_decisions.get(service.key)
+    if before and before.reason is Reason.OTHER_CLASS:
+        return
+    # The API server clears the status when the type changes. After a restart, only the annotation has the IPs then.
+    decided = before.recorded.addresses if before else ()
+    noted = [ip for ip in state.restored_ips(service) if not state.ledger.users_of(ip) and not state.ledger.is_retained(ip)]
+    had = decided or status.addresses or noted
+    released = tuple(address for address in had if address not in state.ledger.addresses_of(service.key))
+    if family_of(released) and not was_cleared_by_hand:
+        state.retention.last.remember(service.key, Last(released, state.now, state.restricted_pool(service)), state.ledger)
 
 
 def _users_first(state: Pass, service: Service) -> tuple[bool, tuple[str, ServiceKey]]:
@@ -61,7 +81,7 @@ def _settle(state: Pass, service: Service) -> Decision | NeedsAllocation:
     status = state.writes.assumed(service)
     # If the user has changed the request, the Service may lose its claim to its previous IPs.
     retention.follow_request(service, status, state.retention, state.ledger)
-    is_managed = service.load_balancer and serves(state.lb_class, service.load_balancer_class)
+    is_managed = service.wants_ip and serves(state.lb_class, service.load_balancer_class)
     if not is_managed:
         return _keep_or_release(state, service, status)
     if status.addresses and _all_pools_missing_by_accident(state, status):

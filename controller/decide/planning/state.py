@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Concatenate
 
-from config.model import IPAddress, ServiceKey
+from config.model import IPAddress, PoolName, ServiceKey
 from controller.decide.current_ips import (
     unchanged,
 )
@@ -20,6 +20,7 @@ from controller.decide.retention import RetentionTable
 from controller.decide.transfer import Transfers
 from controller.decide.world import (
     Service,
+    first_of_each_family,
 )
 from controller.decide.writes import Writes
 
@@ -30,6 +31,7 @@ class Pass:
 
     # Inputs.
     now: float
+    edit_s: float
     lb_class: str
     services: Mapping[ServiceKey, Service]
     quotas: Mapping[str, int]
@@ -43,6 +45,8 @@ class Pass:
     transfers: Transfers
     writes: Writes
     waiting: set[ServiceKey]
+    retry_at: dict[ServiceKey, float]
+    """When to decide again about each Service that waits for the end of an edit."""
     stored_decisions: dict[ServiceKey, Decision]
     """The last complete decision about each Service. Step 3 adds those of this pass."""
 
@@ -54,6 +58,22 @@ class Pass:
     """The IPs that a Service could not keep in step 1, but still wants. Step 2 tries to give them back."""
     given_up: dict[ServiceKey, tuple[IPAddress, ...]] = field(default_factory=dict)
     """All IPs in a Service's status, if it now requests others. Step 3 remembers them if that request fails."""
+
+    def restored_ips(self, service: Service) -> tuple[IPAddress, ...]:
+        """Return the IPs that are noted on a Service that has come without a status. Anyone can write that annotation."""
+        status = self.writes.assumed(service)
+        before = self.stored_decisions.get(service.key)
+        if status.addresses or (before and before.recorded.addresses):
+            return ()
+        noted = first_of_each_family(status.noted_ips)
+        return tuple(address for address in noted if not self.retention.last.contradicts(address, service.key))
+
+    def restricted_pool(self, service: Service) -> PoolName | None:
+        """Return the Service's pool if it is restricted. Without an IP from an existing pool, return the last such answer."""
+        for address in self.ledger.addresses_of(service.key):
+            if pool := self.ledger.pool_of(address):
+                return pool.name if pool.restricted else None
+        return self.writes.assumed(service).restricted_pool or self.retention.last.of(service.key).restricted_pool
 
     def catching_errors[**Params, Result](
         self,

@@ -1,1 +1,1 @@
-"""The speed, CPU time and memory of each part."""
+"""What a speaker costs in CPU time, memory and throughput."""

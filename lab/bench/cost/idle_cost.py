@@ -7,6 +7,7 @@ run at once, so that other load on the machine affects all alike.
 from __future__ import annotations
 
 import argparse
+import json
 import re
 import subprocess
 import tempfile
@@ -15,13 +16,12 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from statistics import mean
+from statistics import mean, median
 from typing import Final
 
 from lab.bench.support import arguments, table
 from lab.bench.support.host_load import HostLoad
-from lab.bench.support.installs import COMPONENT, METALLB, Install, add_checkouts_option, installs_of
-from lab.bench.support.pod_memory import pod_sizes
+from lab.bench.support.installs import METALLB, Install, add_checkouts_option, installs_of
 from lab.cluster import downloads
 from lab.cluster.handle import SYSTEM, Cluster
 from lab.cluster.with_containers import running
@@ -52,7 +52,7 @@ def set_up(stack: ExitStack, install: Install, images: Mapping[Path, bytes]) -> 
         testbed.install_metallb(cluster, install.folder)
     else:
         cluster.load_image(images[install.folder])
-        apply_manifests(cluster, COMPONENT, manifests=install.folder / "manifests")
+        apply_manifests(cluster, manifests=install.folder / "manifests")
         cluster.wait_installed()
     cluster.deploy_web()
     return cluster
@@ -73,10 +73,23 @@ def _flow_schema() -> dict[str, object]:
     }
 
 
-def _controller_requests(cluster: Cluster) -> float:
+def controller_requests(cluster: Cluster) -> float:
+    """Return how many requests the controller has made since the set-up."""
     metrics = cluster.kubectl("get", "--raw", "/metrics")
     (count,) = re.findall(rf'flowcontrol_dispatched_requests_total{{flow_schema="{_FLOW_SCHEMA}".*}} (\S+)', metrics)
     return float(count)
+
+
+def anonymous_mib(cluster: Cluster, daemon: str) -> float:
+    """Return the median over a daemon's Pods, as their kubelets report it."""
+    sizes = []
+    for node in cluster.nodes:
+        summary = json.loads(cluster.kubectl("get", "--raw", f"/api/v1/nodes/{node}/proxy/stats/summary"))
+        for pod in summary["pods"]:
+            if pod["podRef"]["namespace"] == SYSTEM and pod["podRef"]["name"].startswith(f"{daemon}-"):
+                size = sum(container["memory"]["rssBytes"] for container in pod["containers"])
+                sizes.append(size)
+    return float(median(sizes)) / 2**20
 
 
 def _speakers(clusters: Mapping[str, Cluster], seconds: float) -> dict[str, dict[str, str]]:
@@ -87,11 +100,10 @@ def _speakers(clusters: Mapping[str, Cluster], seconds: float) -> dict[str, dict
     percents = {name: mean(meter.percents()) for name, meter in meters.items()}
     columns = {}
     for name, cluster in clusters.items():
-        _, sizes_mib = pod_sizes(cluster.kubeconfig, "rssBytes")
         columns[name] = {
             "a speaker's share of a core": f"{percents[name]:.2f} %",
-            "the speaker Pod's anonymous memory, MiB": f"{sizes_mib['pod_speaker_mib']:.1f}",
-            "the controller Pod's anonymous memory, MiB": f"{sizes_mib['pod_controller_mib']:.1f}",
+            "the speaker Pod's anonymous memory, MiB": f"{anonymous_mib(cluster, 'speaker'):.1f}",
+            "the controller Pod's anonymous memory, MiB": f"{anonymous_mib(cluster, 'controller'):.1f}",
         }
     return columns
 
@@ -105,7 +117,7 @@ def measure(installs: Sequence[Install], images: Mapping[Path, bytes], seconds: 
         time.sleep(REST_S)
 
         host_load = HostLoad()
-        before = {name: _controller_requests(cluster) for name, cluster in clusters.items()}
+        before = {name: controller_requests(cluster) for name, cluster in clusters.items()}
         began = time.monotonic()
         print(table.by_column(f"Idle for {seconds:g} s", _speakers(clusters, seconds)))
         print(f"{host_load}\n", flush=True)
@@ -114,7 +126,7 @@ def measure(installs: Sequence[Install], images: Mapping[Path, bytes], seconds: 
         took_s = time.monotonic() - began
         columns = {}
         for name, cluster in clusters.items():
-            requests = _controller_requests(cluster) - before[name]
+            requests = controller_requests(cluster) - before[name]
             columns[name] = {"counted": int(requests), "in an hour, at that rate": round(requests * 3600 / took_s)}
         print(table.by_column(f"The idle controller's API requests in {took_s:.0f} s", columns))
 

@@ -2,7 +2,7 @@
 
 Each run is appended to results.jsonl in the output directory. Runs that are there already are not repeated, so an interrupted
 benchmark resumes, and `--runs 0` only prints the tables. METALLB_BIN names a directory with MetalLB's `controller` and
-`speaker`, for its column.
+`speaker`, for its column. METALLB_K3S names a release of k3s, for --k3s.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import Final
 from lab.bench.support import arguments, labs, products
 from lab.bench.support.outage import report, runs
 from lab.bench.support.outage.measurement import Result
-from lab.bench.support.outage.scenarios import BGP, DIRECT_RETURN, LAYOUTS, PRODUCTS, SCENARIOS
-from lab.cluster import downloads
+from lab.bench.support.outage.scenarios import BGP, DIRECT_RETURN, K3S, LAYOUTS, PRODUCTS, SCENARIOS
+from lab.cluster import downloads, k3s
 from lab.harness.testbed import NGINX, TARGETS, UDP
-from lab.network.topology import Cni
+from lab.network.topology import IPTABLES, Cni
 
 DOWNLOAD: Final = downloads.for_cluster
 LEFT_OUT: Final = {
@@ -40,6 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     arguments.add_selection(parser, "--targets", targets)
     labs.add_proxy_mode(parser)
     parser.add_argument("--cni", type=Cni, choices=list(Cni), default=Cni.BRIDGE, help="the Pod network")
+    parser.add_argument("--k3s", action="store_true", help="run the scenarios k3s-*, on real k3s with its own Pod network")
     parser.add_argument("--policies", action="store_true", help="add default-deny NetworkPolicies; needs a real CNI")
     parser.add_argument("--runs", type=int, default=3, help="of each scenario")
     parser.add_argument("--jobs", type=int, default=1, help="how many clusters run at the same time")
@@ -47,10 +48,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def prepare(options: argparse.Namespace) -> None:
-    """Find or build the programs of MetalLB and of the Pod network."""
+    """Find or build the programs of MetalLB, and of k3s or the Pod network."""
+    for name in options.scenarios or ():
+        if not _suits(options, name):
+            raise argparse.ArgumentTypeError(f"{name} runs only {'without' if options.k3s else 'with'} --k3s")
+    if options.k3s:
+        if options.cni not in {Cni.BRIDGE, Cni.FLANNEL} or options.proxy_mode != IPTABLES:
+            raise argparse.ArgumentTypeError("k3s runs with its own flannel and kube-proxy; leave out --cni and --proxy-mode")
+        options.cni = Cni.FLANNEL
     if options.policies and options.cni is Cni.BRIDGE:
         raise argparse.ArgumentTypeError("the bridge network enforces no NetworkPolicy; add --cni flannel")
-    downloads.for_cni(options.cni)
+    if options.k3s:
+        k3s.programs()
+    else:
+        downloads.for_cni(options.cni)
     products.require(options.products)
 
 
@@ -82,11 +93,17 @@ def _missing(options: argparse.Namespace, results: list[Result]) -> Iterator[tup
             runs_done = {
                 name: min(len(report.runs(results, product, name, target)) for target in targets)
                 for name in names
-                if SCENARIOS[name].layout == layout and (targets := _targets(options, product, name))
+                if SCENARIOS[name].layout == layout and _suits(options, name) and (targets := _targets(options, product, name))
             }
             if missing := [name for run in range(options.runs) for name in runs_done if run >= runs_done[name]]:
                 needed = {target for name in missing for target in _targets(options, product, name)}
                 yield product, missing, needed | ({target + UDP for target in needed} & TARGETS.keys())
+
+
+def _suits(options: argparse.Namespace, scenario: str) -> bool:
+    """Return whether a scenario is meant for the chosen kind of cluster."""
+    needs_k3s = SCENARIOS[scenario].layout == K3S
+    return needs_k3s == bool(options.k3s)
 
 
 def _targets(options: argparse.Namespace, product: str, scenario: str) -> set[str]:

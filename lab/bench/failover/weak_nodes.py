@@ -121,7 +121,7 @@ def _ips(lab: Cluster) -> dict[str, str]:
     return dict(zip(POLICIES, of_victim, strict=False))
 
 
-def _start(stack: ExitStack, logs: Path, product: str) -> Cluster:
+def start(stack: ExitStack, logs: Path, product: str) -> Cluster:
     """Start a lab until the stack is closed, and save its logs then."""
     where = stack.enter_context(fresh_lab(f"weak-{product}"))
     stack.callback(shutil.copytree, where.logs, logs / product)
@@ -162,7 +162,7 @@ def _wait_until_calm(lab: Cluster, client: Client, ips: Mapping[str, str]) -> No
     wait_for(is_served_by_victim, f"steady answers from {VICTIM}")
 
 
-def _measure(scenario: Scenario, lab: Cluster) -> dict[str, str]:
+def measure(scenario: Scenario, lab: Cluster) -> dict[str, str]:
     """Return a product's column of the table."""
     ips = _ips(lab)
     targets = [Target(policy, (ip,)) for policy, ip in ips.items()]
@@ -235,10 +235,10 @@ def _run(name: str, products: Sequence[str], output: Path) -> bool:
     began = time.monotonic()
     stacks = {product: ExitStack() for product in products}
     try:
-        started = _side_by_side(lambda product: _start(stacks[product], logs, product), products)
+        started = _side_by_side(lambda product: start(stacks[product], logs, product), products)
         set_up_s = time.monotonic() - began
         host = HostLoad()
-        columns = _side_by_side(lambda product: _measure(scenario, started[product]), started)
+        columns = _side_by_side(lambda product: measure(scenario, started[product]), started)
         used, stolen = host.percents()
     finally:
         _side_by_side(lambda product: stacks[product].close(), products)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -19,8 +17,6 @@ from lab.paths import REPO_ROOT
 from lab.waiting import until
 
 METALLB: Final = "MetalLB"
-COMPONENT: Final = "recommended"
-"""The Kustomize component that turns the manifests of release 0.14 into today's default install."""
 _WORKLOADS: Final = frozenset({"DaemonSet", "Deployment"})
 _LASTING: Final = frozenset({"CustomResourceDefinition", "Namespace"})
 """The kinds that stay between installs: deleting them would take long, and would delete the pools too."""
@@ -82,14 +78,9 @@ async def installed(stage: Stage, install: Install, nodes: Sequence[str]) -> Asy
 def _manifests(stage: Stage, install: Install) -> list[dict[str, Any]]:
     if install.kind == METALLB:
         return products.metallb_in_lab()
-    with tempfile.TemporaryDirectory() as folder:
-        base = os.path.relpath(install.folder / "manifests", folder)
-        components = [f"{base}/components/{COMPONENT}"]
-        overlay = {"resources": [base], "components": components}
-        Path(folder, "kustomization.yaml").write_text(json.dumps(overlay), encoding="utf-8")
-        documents: list[dict[str, Any]] = list(yaml_text.load_all(stage.user.run("kustomize", folder)))
-    package = "lbctl" if (install.folder / "lbctl/entry.py").exists() else "cli"  # It was renamed after 0.10.
-    entry = [str(install.folder / ".venv/bin/python"), "-IS", str(install.folder / package / "entry.py")]
+    manifests = stage.user.run("kustomize", str(install.folder / "manifests"))
+    documents: list[dict[str, Any]] = list(yaml_text.load_all(manifests))
+    entry = [str(install.folder / ".venv/bin/python"), "-IS", str(install.folder / "lbctl/entry.py")]
     script = f"import os, sys; os.execv({entry[0]!r}, {entry!r} + sys.argv[1:])"
     for document in documents:
         if document["kind"] in _WORKLOADS:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from pathlib import Path
 
 from lab.network import guard
@@ -11,10 +10,8 @@ from lab.network.isolation import isolate
 from lab.runtime import private_home
 
 
-def leave_host_network(download: Callable[[], None] | None = None) -> None:
-    """Call `download`, if given, and then go on with nothing but loopback."""
-    if download is not None:
-        download()
+def leave_host_network() -> None:
+    """Go on with nothing but loopback."""
     if isolate() is None:
         guard.install(Path(os.devnull))
     else:

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
-import subprocess
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from lab.clients.kubectl import MANIFESTS, documents
 from lab.cluster import metallb
 from lab.cluster.handle import Cluster
 from lab.harness import testbed
 from lab.harness.site import BASIC, apply_manifests
 from lab.harness.stage import Stage
-from lab.paths import REPO_ROOT, LabError
+from lab.paths import LabError, PrerequisiteError
 
 COMPONENTS: Final[dict[str, tuple[str, ...]]] = {
     "default": (),
@@ -66,9 +62,12 @@ def require(products: Iterable[str]) -> None:
     """Make sure of MetalLB's programs if these products need them. Without METALLB_BIN, Go builds them."""
     if not {METALLB, METALLB_WITH_FRR, METALLB_WITH_DEFAULTS}.intersection(products):
         return
-    if not has_metallb() and shutil.which("go"):
-        metallb.build("controller")
-        os.environ["METALLB_BIN"] = str(metallb.build("speaker").parent)
+    if not has_metallb():
+        try:
+            metallb.build("controller")
+            os.environ["METALLB_BIN"] = str(metallb.build("speaker").parent)
+        except PrerequisiteError as error:
+            raise PrerequisiteError(f"METALLB_BIN does not name MetalLB's programs, so they must be built. {error}") from None
     metallb_programs()
 
 
@@ -83,13 +82,11 @@ def install(cluster: Cluster, product: str) -> None:
 
 
 async def install_in_lab(stage: Stage, product: str) -> None:
-    """Install a product or a commit's speaker in a lab whose Pods are processes, with a pool and web servers."""
+    """Install a product in a lab whose Pods are processes, with a pool and web servers."""
     if product in COMPONENTS:
         apply_manifests(stage, *COMPONENTS[product])
-    elif product == METALLB:
-        stage.user.apply_documents(metallb_in_lab())
     else:
-        stage.user.apply_documents(_with_speaker_of(product))
+        stage.user.apply_documents(metallb_in_lab())
     await stage.until_speakers_ready()
     await stage.add_pool()
     await stage.deploy_backends()
@@ -99,18 +96,3 @@ def metallb_in_lab() -> list[dict[str, Any]]:
     """Return the manifests that run MetalLB's programs in such a lab, which has no image of them."""
     script = f"import os, sys; os.execv({str(metallb_programs())!r} + '/' + sys.argv[1], sys.argv[1:])"
     return testbed.metallb_manifests(command=["python3", "-c", script])
-
-
-def _with_speaker_of(commit: str) -> list[dict[str, Any]]:
-    """Return manifests whose speaker runs the code of a commit."""
-    folder = REPO_ROOT / "build" / "bench" / "source"
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    archive = subprocess.check_output(["git", "-C", REPO_ROOT, "archive", commit])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "^./(tests|lab)/", "."], cwd=folder, check=True)
-    manifests = list(documents(MANIFESTS))
-    (container,) = (one["spec"]["template"]["spec"]["containers"][0] for one in manifests if one["kind"] == "DaemonSet")
-    script = f"import os, sys; os.chdir({str(folder)!r}); os.execv(sys.executable, [sys.executable, '-m', *sys.argv[1:]])"
-    container["command"] = ["python3", "-c", script]
-    return manifests

@@ -7,26 +7,18 @@ by_measure() has one for each measure.
 from __future__ import annotations
 
 import itertools
-import json
 import math
 import os
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from html import escape
-from pathlib import Path
 from statistics import median_high
-from typing import Any, Final
+from typing import Final
 
 from lab.bench.support.host_load import HostLoad
 
 NOT_RUN: Final = "not run"
-WIDTH: Final = 1500
-LEFT: Final = 430
-LINE: Final = 24
-MAX_SHARE: Final = 2.0
-"""The chart's full width, as a multiple of the target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,30 +44,18 @@ class Row:
 
 
 class Report:
-    """Prints each result as soon as it is measured, with the host's load meanwhile.
+    """Prints each result as soon as it is measured, with the host's load meanwhile."""
 
-    With `to_stderr`, it leaves standard output free for JSON.
-    """
-
-    def __init__(self, *, to_stderr: bool = False) -> None:
+    def __init__(self) -> None:
         self.rows: list[Row] = []
-        self.by_key: dict[str, str] = {}
-        self._output = sys.stderr if to_stderr else sys.stdout
         self._host_load = HostLoad()
-        print(
-            head("benchmark", "result", "target", "verdict", f"host with {os.cpu_count()} cores"), file=self._output, flush=True
-        )
+        print(head("benchmark", "result", "target", "verdict", f"host with {os.cpu_count()} cores"), flush=True)
 
-    def add(self, what: str, measured: str, target: str = "", *shares: float, key: str = "") -> None:
-        """Print a result, from the fields of a Row. With a `key`, also keep it in `by_key`."""
-        if key:
-            self.by_key[key] = measured
-        self.show(Row(what, measured, target, shares))
-
-    def show(self, row: Row) -> None:
-        """Print a result."""
+    def add(self, what: str, measured: str, target: str = "", *shares: float) -> None:
+        """Print a result, from the fields of a Row."""
+        row = Row(what, measured, target, shares)
         self.rows.append(row)
-        print(line(row.what, row.measured, row.target, row.verdict, str(self._host_load)), file=self._output, flush=True)
+        print(line(what, measured, target, row.verdict, str(self._host_load)), flush=True)
 
 
 class Samples:
@@ -157,40 +137,3 @@ def _text(value: object, form: str = "") -> str:
     if form:
         return format(value, form)
     return f"{value:,.0f}" if abs(value) >= 100 else f"{round(value, 3):.4g}"
-
-
-def none(count: int) -> float:
-    """Return the share for a count whose target is zero."""
-    return math.inf if count else 0.0
-
-
-def write(folder: Path, name: str, title: str, rows: Sequence[Row], figures: Mapping[str, Any]) -> tuple[Path, Path]:
-    """Write NAME.json and NAME.svg; return their paths."""
-    folder.mkdir(parents=True, exist_ok=True)
-    results = [{"what": row.what, "measured": row.measured, "promised": row.target, "kept": row.kept} for row in rows]
-    data, picture = folder / f"{name}.json", folder / f"{name}.svg"
-    data.write_text(json.dumps({"title": title, "rows": results, "figures": figures}, indent=1) + "\n", encoding="utf-8")
-    picture.write_text(svg(title, rows), encoding="utf-8")
-    return data, picture
-
-
-def svg(title: str, rows: Sequence[Row]) -> str:
-    """Draw one bar per row for its worst share, and a line at the target."""
-    scale = (WIDTH - LEFT - 20) / MAX_SHARE
-    parts = [f'<text x="10" y="20" font-size="15">{escape(title)}</text>']
-    for number, row in enumerate(rows):
-        y, length = 40 + number * LINE, min(max(row.shares, default=0.0), MAX_SHARE) * scale
-        colour = "#2e7d32" if row.kept else "#c62828"
-        parts.append(f'<text x="{LEFT - 8}" y="{y + 13}" text-anchor="end">{escape(row.what)}</text>')
-        parts.append(f'<rect x="{LEFT}" y="{y}" width="{max(length, 2):.0f}" height="17" fill="{colour}" fill-opacity="0.35"/>')
-        parts.append(
-            f'<text x="{LEFT + 6}" '
-            f'y="{y + 13}">{escape(row.measured + (f" (target {row.target})" if row.target else ""))}</text>'
-        )
-    bottom = 40 + len(rows) * LINE
-    parts.append(f'<line x1="{LEFT + scale:.0f}" x2="{LEFT + scale:.0f}" y1="32" y2="{bottom}" stroke="#555"/>')
-    head = (
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{bottom + 10}" '
-        'font-family="sans-serif" font-size="11">'
-    )
-    return "\n".join((head, '<rect width="100%" height="100%" fill="white"/>', *parts, "</svg>", ""))

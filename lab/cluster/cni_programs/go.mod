@@ -3,7 +3,7 @@
 // After a change, run here: go list -mod=mod -deps tool
 module lab
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	github.com/cloudnativelabs/kube-router/v2/cmd/kube-router

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from config.text import join_limited
-from lbctl import platforms
 from lbctl.analysis.findings import Finding
 from lbctl.facts.model import Facts, PodInfo
 from lbctl.migrate import kube_vip
+from metallb_py.kube import k3s
 
 _SERVICELB: Final = "klipper-lb"
 _KUBE_VIP: Final = "kube-vip"
@@ -52,23 +51,21 @@ def running(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
 def idle_servicelb(pods: Iterable[PodInfo], facts: Facts) -> Iterator[Finding]:
     """Yield a finding if k3s's ServiceLB is on but has no Pod, as before the first Service.
 
-    It is only a warning where metallb-py runs already. k3s runs ServiceLB even with --disable-cloud-controller.
+    It is only a warning where metallb-py runs already.
     """
     if any(_fragment(pod) == _SERVICELB for pod in pods):
         return
-    arguments_of = {node.metadata.name: platforms.k3s_arguments(node.metadata.annotations or {}) for node in facts.nodes or ()}
-    servers = sorted(name for name, arguments in arguments_of.items() if _starts_servicelb(arguments))
+    servers = servicelb_servers(facts)
     if not servers:
         return
     text = f"k3s ServiceLB is not disabled on {join_limited(servers, 3)}, and would claim LoadBalancer Services too"
     yield Finding("LB062", text, f"{_REMEDIES[_SERVICELB]} {_OWN_CLASS}", advisory=bool(facts.daemons))
 
 
-def _starts_servicelb(arguments: Sequence[str]) -> bool:
-    if "server" not in arguments[:1]:
-        return False
-    disabled = [value for flag, value in pairwise(arguments) if flag in {"--disable", "-disable"}]
-    return not any("servicelb" in components for components in disabled)
+def servicelb_servers(facts: Facts) -> list[str]:
+    """Return the k3s servers that were started with ServiceLB."""
+    nodes = (node.metadata for node in facts.nodes or ())
+    return sorted(node.name for node in nodes if k3s.starts_servicelb(k3s.arguments(node.annotations)))
 
 
 def _fragment(pod: PodInfo) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from datetime import datetime
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
@@ -24,6 +25,8 @@ from metallb_py.kube.objects import Node
 from metallb_py.status.speaker import SpeakerStatus
 
 _BIND_ERROR_CODES: Final = {"EADDRINUSE": "LB061", "EADDRNOTAVAIL": "LB059"}
+_NOT_READY_S: Final = 120
+"""By then a dead node is NotReady, so an older Event is about another outage."""
 _WAIT: Final = CODES["LB156"].remedy
 
 
@@ -237,6 +240,14 @@ def _not_running(pod: Daemon, facts: Facts) -> Finding | None:
         return _not_ready(pod, facts)
     if pod.node in facts.silent:
         return Finding("LB057", f"node {pod.node} answers neither the other speakers nor lbctl, but is not NotReady yet")
+    for event in facts.visible_events:
+        is_about_node = event.reason == "PodsMarkedNotReady" and event.object == f"Node {pod.node}"
+        if not is_about_node or pod.node in facts.speakers:
+            continue
+        age_s = facts.read_at - datetime.fromisoformat(event.at).timestamp()
+        if age_s < _NOT_READY_S:
+            votes, _, _ = event.note.partition(".")
+            return Finding("LB057", f"node {pod.node} is not NotReady yet, but {votes}")
     return None
 
 

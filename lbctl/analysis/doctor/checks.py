@@ -6,12 +6,13 @@ from typing import Final
 
 from lbctl.analysis.advice import fitted
 from lbctl.analysis.bgp import peers
-from lbctl.analysis.daemons import causes, fast_failover, rollout, steering, writes
+from lbctl.analysis.daemons import causes, rollout, steering, writes
 from lbctl.analysis.doctor import cluster, configuration, gaps, processes
 from lbctl.analysis.doctor.framework import Check, CheckResult, run_check
 from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.outages import availability
+from lbctl.analysis.services import deletion
 from lbctl.facts.model import Facts
 
 CHECKS: Final = (
@@ -61,10 +62,11 @@ CHECKS: Final = (
     ),
     Check("configuration", "BGP peers use BFD", configuration.check_bfd, advisory=True),
     Check("configuration", "Local Services have host routes", configuration.check_aggregation, advisory=True),
-    Check("processes", "fast failover can act", availability.with_costs(fast_failover.check), advisory=True),
+    Check("processes", "fast failover can act", availability.check_failover, advisory=True),
     Check("processes", "Pod IPs and cluster IPs can be redirected", availability.check_redirects, advisory=True),
     Check("processes", "no daemon that responded reports a rejected write", writes.check, advisory=True),
     Check("processes", "no speaker rollout waits for a node that is down", rollout.check),
+    Check("cluster", "no deleted Service waits for a finalizer", deletion.check, advisory=True),
     Check("cluster", "no node is in maintenance", cluster.check_maintenance),
 )
 _PLATFORM: Final = Check(

@@ -31,7 +31,7 @@ from lbctl.analysis.findings import Finding, relayed, result_data
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import compiled, lb_class, predict
 from lbctl.analysis.planners.succession import Succession, succession_of
-from lbctl.analysis.services import endpoints
+from lbctl.analysis.services import deletion, endpoints, reachability
 from lbctl.analysis.services.announcements import Announcers, advertised, announcers, by_peer, condition, speaker_state
 from lbctl.facts.model import Facts, labels_of, parse_ips, shown_addresses
 from metallb_py.kube import objects
@@ -131,6 +131,11 @@ def explain(key: str, facts: Facts) -> Explanation | None:
     speakers = facts.elections(key)
     if view is None and report is None and not speakers:
         return None
+    if view is not None and (deleted := deletion.finding(view)):
+        explanation = _Allocation(shown_addresses(view), None).explained(
+            key, "DELETED", deleted.text, f"{key}: {deleted.text}."
+        )
+        return replace(explanation, findings=(deleted,))
     if view is not None and (unmanaged := _unmanaged(key, view, facts)):
         return unmanaged
     any_speaker = next(iter(speakers.values()), None)
@@ -156,12 +161,14 @@ def explain_each(keys: Iterable[str], facts: Facts) -> list[Explanation]:
 
 def address_warnings(key: str, facts: Facts) -> Mapping[str, str]:
     """Return the controller's warnings about a Service's IPs by reason: from its /status, or else as predicted."""
+    warnings: dict[str, str] = {}
     if report := facts.allocation(key):
-        return report.warnings
-    planned = predict(facts).allocated.get(ServiceKey(key))
-    if planned is None or not facts.has_all_config:
-        return {}
-    return {reason.value: text for reason, text in planned.warnings}
+        warnings.update(report.warnings)
+    elif facts.has_all_config and (planned := predict(facts).allocated.get(ServiceKey(key))):
+        warnings.update(planned.warnings)
+    if Reason.OUTSIDE_NETWORKS in warnings and reachability.is_resolved_off_subnet(key, facts):
+        del warnings[Reason.OUTSIDE_NETWORKS]
+    return warnings
 
 
 def _why_unannounced(key: str, announcing_nodes: Announcers, reason: str, detail: str, facts: Facts) -> tuple[str, str]:
@@ -186,9 +193,6 @@ def with_causes(explanation: Explanation, added: Iterable[Cause], facts: Facts) 
     findings = list(explanation.findings)
     warnings = list(explanation.warnings)
     for label, finding in added:
-        warned_codes = {warning.code for warning in warnings}
-        if finding.code == "LB068" and "LB009" in warned_codes:
-            continue  # LB068 says that one node is outside the IP's subnet; the controller's LB009 says that all are.
         if causes.get(finding.text) is Label.WARNING:
             causes[finding.text] = label  # A probe confirms a warning.
         if label is Label.WARNING:

@@ -21,7 +21,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.nodes import node_health
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.planners.succession import Succession
-from lbctl.analysis.repeats import merged, restated
+from lbctl.analysis.repeats import merged
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.analysis.services.announcements import announcers
 from lbctl.facts.model import Attempt, Facts, parse_ips
@@ -44,7 +44,7 @@ _CODES_BY_HOP: Final = {
     ENDPOINTS: {"LB012", "LB031", "LB067", "LB069"},
 }
 _BEFORE_THE_NODE: Final = Symptom.UNRESOLVED | Symptom.WRONG_HOST | Symptom.NO_ROUTE | Symptom.SPEAKER_MISSING
-_BEHIND_THE_NODE: Final = Symptom.REFUSED | Symptom.TIMEOUT | Symptom.ROUTED_TIMEOUT
+_BEHIND_THE_NODE: Final = Symptom.REFUSED | Symptom.TIMEOUT | Symptom.OFF_SUBNET_TIMEOUT | Symptom.ROUTED_TIMEOUT
 _HOP_OF_STEP: Final = {
     "other IPs": IP,
     "preferred": ADVERTISEMENT,
@@ -102,7 +102,7 @@ class Hop:
     @property
     def lines(self) -> list[str]:
         """Its problems, and then what else is known."""
-        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(restated(self.findings))]
+        lines = [f"{finding.text.rstrip('.')} ({finding.code})" for finding in merged(self.findings)]
         if self.text and not any(finding.text in self.text for finding in self.findings):
             lines.append(self.text)
         return lines
@@ -143,7 +143,7 @@ def follow(explanation: Explanation, facts: Facts) -> PacketPath:
     """Return the path of a packet to a Service. It ends at the first hop if there is no IP of ours to send it to."""
     view = facts.service(explanation.service)
     hops = [_ip(explanation)]
-    if explanation.addresses and explanation.reason not in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
+    if explanation.addresses and explanation.reason not in {"NOT_LOAD_BALANCER", "OTHER_CLASS", "DELETED"}:
         hops += _later_hops(explanation, view, facts)
     names = [hop.name for hop in hops]
     problems = (*explanation.findings, *explanation.warnings)

@@ -13,6 +13,8 @@ def for_clients(explanation: Explanation, *, a_hop_fails: bool) -> str:
     """Return what clients get from a Service that has a failure or a warning."""
     if explanation.reason in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
         return "This installation brings it no clients."
+    if explanation.reason == "DELETED":
+        return "The Service was deleted."
     if not explanation.addresses:
         return "Clients have no IP to connect to."
     if not explanation.certain:

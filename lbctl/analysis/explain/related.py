@@ -35,7 +35,7 @@ _PROXY_PROTOCOL: Final = re.compile(r"proxy-?protocol", re.IGNORECASE)
 
 def with_related(explanation: Explanation, facts: Facts, probed: Iterable[Cause] = ()) -> Explanation:
     """Return the explanation with the causes from doctor's checks, and from the speakers' probes of this Service."""
-    if explanation.reason in {"NOT_LOAD_BALANCER", "OTHER_CLASS"}:
+    if explanation.reason in {"NOT_LOAD_BALANCER", "OTHER_CLASS", "DELETED"}:
         return explanation
     confirmed = []
     if explanation.announced_by:
@@ -59,11 +59,9 @@ def _hints(explanation: Explanation, facts: Facts) -> Iterator[Step]:
     for note in islice(notes, SHOWN_MAX):
         if note not in explanation.sentence:
             yield Step("routes", note, "/status")
-    for suspect in network_policies.source_filters(view, facts):
-        if suspect.text not in explanation.sentence:
-            yield Step("clients", f"{suspect.text}; if connections fail, set it to Local", "NetworkPolicy")
-    for note in network_policies.ineffective_filters(view, facts):
-        yield Step("clients", note, "NetworkPolicy")
+    for note in dict.fromkeys(network_policies.notes(view, facts)):
+        if not any(note.startswith(cause) for cause in explanation.causes):
+            yield Step("clients", note, "NetworkPolicy")
     annotations = view.metadata.annotations or {}
     for key, value in annotations.items():
         if _PROXY_PROTOCOL.search(key) and value.lower() not in {"", "false", "none"}:

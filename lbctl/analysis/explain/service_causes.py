@@ -57,7 +57,7 @@ def find(subject: Subject, facts: Facts) -> list[Cause]:
     for find_causes in CAUSES:
         distinct = dict.fromkeys(find_causes(rest, facts))
         causes += islice(distinct, SHOWN_MAX)
-    return causes
+    return [(label, cause) for label, cause in causes if label is not Label.WARNING or not reachability.refutes(cause, facts)]
 
 
 def unannounced(subject: Subject, facts: Facts) -> dict[IPAddress, Finding]:
@@ -181,7 +181,7 @@ def _interface_settings(subject: Subject, facts: Facts) -> Iterator[Cause]:
 def _routes_and_bridges(subject: Subject, facts: Facts) -> Iterator[Cause]:
     for address in subject.addresses:
         obstacles = node_paths.obstacles(subject.key, address, subject.announcers.nodes, facts)
-        yield from ((Label.WARNING, finding) for finding in obstacles)
+        yield from ((Label.WARNING, finding) for finding in obstacles if not finding.advisory)
 
 
 def _return_paths(subject: Subject, facts: Facts) -> Iterator[Cause]:

@@ -16,17 +16,11 @@ from speaker.steering.avoidance.endpoint_slices import endpoints_in
 
 
 def obstacles(key: str, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:
-    """Yield the routes and bridges by which these nodes lose an IP's packets."""
+    """Yield the routes and bridges by which these nodes lose an IP's packets. An advisory one may be harmless."""
     for node_routing in _routings(nodes, facts):
         if diverted := _diverted_subnet(node_routing, address, facts):
             yield diverted
-        yield from (finding for finding, is_certain in _bridge_drops(key, address, node_routing, facts) if is_certain)
-
-
-def suspects(key: str, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:
-    """Yield the bridges that may be harmless. They are worth naming only once a connection has failed."""
-    for node_routing in _routings(nodes, facts):
-        yield from (finding for finding, is_certain in _bridge_drops(key, address, node_routing, facts) if not is_certain)
+        yield from _bridge_drops(key, address, node_routing, facts)
 
 
 def to_client(client: IPAddress, address: IPAddress, nodes: Iterable[str], facts: Facts) -> Iterator[Finding]:
@@ -58,7 +52,7 @@ def notes(key: str, addresses: Collection[IPAddress], nodes: Iterable[str], fact
         if tunnelled := routing.vpn_routes(node_routing, _remote_endpoints(key, node, facts)):
             yield f"{node} routes {join_limited(tunnelled, 3)}; a client there gets its replies only through that tunnel"
         for address in addresses:
-            yield from (finding.text for finding in suspects(key, address, [node], facts))
+            yield from (finding.text for finding in obstacles(key, address, [node], facts) if finding.advisory)
             for finding in _default_elsewhere(node_routing, address, facts):
                 yield f"{finding.text}; the replies to remote clients may be lost there"
 
@@ -68,7 +62,8 @@ def of_node(node: str, facts: Facts) -> Finding | None:
     for service in facts.visible_services:
         for address in assigned_ips(service):
             for finding in obstacles(service.key, address, [node], facts):
-                return finding
+                if not finding.advisory:
+                    return finding
     return None
 
 
@@ -83,7 +78,7 @@ def _diverted_subnet(node_routing: Routing, address: IPAddress, facts: Facts) ->
     return routing.diverted_subnet(node_routing, address)
 
 
-def _bridge_drops(key: str, address: IPAddress, node_routing: Routing, facts: Facts) -> Iterator[tuple[Finding, bool]]:
+def _bridge_drops(key: str, address: IPAddress, node_routing: Routing, facts: Facts) -> Iterator[Finding]:
     service = facts.service(key)
     if service is None or service.spec.external_traffic_policy == "Local":
         return

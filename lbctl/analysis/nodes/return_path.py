@@ -40,8 +40,8 @@ def findings(facts: Facts, addresses: Collection[IPAddress]) -> Iterator[Finding
         yield Finding(
             "LB130",
             f"requests for L2Advertisement {name} arrive on {interface} of {nodes}, "
-            f"but replies to remote clients would leave by {leaves_by}",
-            advice=f"If clients come through a router on {interface}, name it, with one IP per family: {command}",
+            f"but replies to clients outside its subnets would leave by {leaves_by}",
+            advice=f"If there are such clients, name the router on {interface}, with one IP per family: {command}",
         )
 
 

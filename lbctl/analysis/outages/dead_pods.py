@@ -27,7 +27,7 @@ from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.ingress_controllers import is_unrecognized
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.analysis.outages.site import Site
-from lbctl.analysis.outages.switch import METALLB_WAITS
+from lbctl.analysis.outages.switch import METALLB_WAITS, SERVICELB_WAITS
 from metallb_py.kernel.netfilter.flows import Frontend
 from speaker import lost_pods
 from speaker.decide.failover_scope import ANNOTATION
@@ -37,7 +37,7 @@ from speaker.steering.avoidance.service_ips import service_redirects
 from speaker.steering.avoidance.service_ips.cluster_ips import ClusterIpPlanner
 
 _OPT_IN: Final = f"If its Pods are interchangeable, annotate the Service with {ANNOTATION}=true."
-_COVER: Final = "Let fast failover cover the Pods (docs/how-to/recommended-install.md#choose-the-pods)."
+_COVER: Final = "Let fast failover cover the Pods (docs/how-to/failover-and-steering.md#choose-the-pods)."
 _RETRY: Final = "Let the ingress controller retry on another Pod."
 _UNPUBLISH: Final = "Remove publishNotReadyAddresses, unless the Pods need it to find each other."
 _USE_LOCAL: Final = "Set externalTrafficPolicy: Local."
@@ -54,6 +54,7 @@ class DeadPods:
         self._site = site
         self._node = node
         self._features = site.features
+        self._is_ours = site.features.no_avoidance not in {METALLB_WAITS, SERVICELB_WAITS}
         self._api_loss = site.api_loss(node)
         self._pod_redirects: dict[NodeName, PodRedirects] = {}
 
@@ -69,8 +70,7 @@ class DeadPods:
         why_skipped = self._external_redirects.skipped.get(key)
         if any(port.protocol == "SCTP" for port in self._site.services[key].spec.ports or ()):
             why_skipped = "it has an SCTP port"
-        runs_metallb = self._features.no_avoidance is METALLB_WAITS
-        if why_skipped and not runs_metallb:
+        if why_skipped and self._is_ours:
             return self._causes(key, self._skipped(key, why_skipped, _USE_LOCAL))
         return self._causes(key, self._features.no_avoidance)
 
@@ -98,9 +98,9 @@ class DeadPods:
 
     def _causes(self, key: ServiceKey, *why_not_redirected: Weakness | None) -> list[Cause]:
         """Return a cause for each reason why the requests are not redirected; without any, the time to detect the loss."""
+        if not self._is_ours:  # With another load balancer, the limits of our own features do not matter.
+            why_not_redirected = (self._features.no_avoidance,)
         weaknesses = [weakness for weakness in why_not_redirected if weakness is not None]
-        if METALLB_WAITS in weaknesses:  # MetalLB is installed, so the limits of our own features do not matter.
-            weaknesses = [METALLB_WAITS]
         if not weaknesses:
             return [self._features.detection]
         outage, why_slow = self._outage_without_redirect(key)
@@ -161,7 +161,8 @@ class DeadPods:
         service = self._site.services[key]
         if service.is_headless:
             return Weakness("is headless", _RETRY, service=self._name(key))
-        if is_unrecognized(self._site.services[controller], self._site.services.values()):
+        is_known = self._site.is_ingress_controller(controller)
+        if not is_known and is_unrecognized(self._site.services[controller], self._site.services.values()):
             text = "is not known to be an ingress controller (LB099)"
             return Weakness(text, CODES["LB099"].remedy, service=self._name(controller))
         for name in pods:

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from lbctl.analysis.daemons import fast_failover
+from lbctl.analysis.daemons import fast_failover, steering
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.availability import Availability, Feature, availability
 from lbctl.analysis.outages.limits import Cause, Weakness
@@ -14,7 +14,7 @@ from lbctl.facts.model import Facts
 from speaker.decide.failover_scope import Scope
 
 _FAST_PROFILES: Final = frozenset({"subsecond", "ring"})
-_PAGE: Final = "docs/how-to/recommended-install.md"
+_PAGE: Final = "docs/how-to/failover-and-steering.md"
 _NO_PERMISSIONS: Final = Weakness(
     "fast failover and traffic steering are off",
     "Grant the speakers their default permissions (docs/how-to/least-privilege.md#the-basic-install).",
@@ -43,10 +43,14 @@ class Features:
     """Whether connection forwarding is turned on."""
     slow_election: Cause | None = None
     """Set if layer 2 elections take longer than the manual's limits assume."""
+    no_takeover: Cause | None = None
+    """Set if every node serves on an IP of its own."""
     narrow_scope: Weakness | None = None
     """Set if fast failover covers only LoadBalancer Services."""
     unverified: tuple[str, ...] = ()
     """What is assumed to work, without evidence."""
+    lacks_kube_proxy: bool = False
+    """Whether another proxy replaces it, which may keep open connections on a dead node's Pods."""
 
 
 def features_of(facts: Facts) -> Features:
@@ -65,6 +69,7 @@ def features_of(facts: Facts) -> Features:
         narrow_scope=_narrow_scope(facts),
         steers=Feature.FORWARDING in answer.turned_on,
         unverified=_unverified(facts, failover_is_known=fast_failover.check(facts) is not None),
+        lacks_kube_proxy=any(obstacle.summary == steering.NEEDS_KUBE_PROXY for obstacle in answer.obstacles),
     )
 
 

@@ -10,12 +10,13 @@ from typing import Final, NamedTuple
 
 from config.model import NodeName, ServiceKey
 from config.text import join_limited
+from lbctl.analysis.outages import servicelb
 from lbctl.analysis.outages.last_pods import LastPods
 from lbctl.analysis.outages.limits import NO_OUTAGE, UNKNOWN, Cause, Outage, Weakness
 from lbctl.analysis.outages.node_loss import NodeLoss
 from lbctl.analysis.outages.routes import RoutePath, route_paths
 from lbctl.analysis.outages.site import Site
-from lbctl.analysis.outages.switch import metallb_hold_time_s, switched_features
+from lbctl.analysis.outages.switch import metallb_hold_time_s, servicelb_features, switched_features
 from lbctl.analysis.outages.takeover import Announcers, Takeovers
 from lbctl.analysis.planners.bgp_routes import errors
 from lbctl.analysis.planners.prediction import ElectionSimulator, compiled, planner_of
@@ -23,9 +24,14 @@ from lbctl.applications import Applications
 from lbctl.facts.model import Facts
 
 NODES_SHOWN: Final = 3
-SWITCH: Final = "Switch to metallb-py; `lbctl migrate plan` lists the steps."
+METALLB: Final = "MetalLB"
+SERVICELB: Final = "ServiceLB"
+STEPS: Final = {METALLB: "`lbctl migrate plan` lists the steps", SERVICELB: "docs/how-to/distributions.md#k3s lists the steps"}
 _BLIND_SPOT: Final = "lbctl cannot see an application's other dependencies, such as a database or storage."
-_ASSUMED: Final = "Fast failover and traffic steering are assumed to work here (docs/how-to/recommended-install.md)."
+_OPEN_CONNECTIONS: Final = (
+    "The times are for new connections. Without kube-proxy, open ones to a dead node's Pods can hang until those are evicted."
+)
+_ASSUMED: Final = "Fast failover and traffic steering are assumed to work here (docs/how-to/failover-and-steering.md)."
 
 
 class Kind(StrEnum):
@@ -102,7 +108,7 @@ class Row:
     ties: dict[Cause, None] = field(default_factory=dict)
     """The causes on any of the nodes that last as long as the worst. Ending only one of them would gain nothing."""
     switched: Row | None = None
-    """On a cluster that runs MetalLB, the same row with metallb-py."""
+    """On a cluster that runs another load balancer, the same row with metallb-py."""
 
     def __post_init__(self) -> None:
         self._add_ties(self.loss)
@@ -150,9 +156,11 @@ class Forecast:
     nodes: tuple[str, ...]
     rows: tuple[Row, ...]
     gaps: tuple[str, ...]
-    runs_metallb: bool = False
+    other: str = ""
+    """The load balancer that runs in place of metallb-py: METALLB, SERVICELB, or empty."""
     assumptions: tuple[str, ...] = ()
     """Unlike `gaps`, they are normal for a healthy site."""
+    lacks_kube_proxy: bool = False
 
     def worst_nodes(self, row: Row) -> str:
         """Return a row's nodes in few characters."""
@@ -186,11 +194,11 @@ class Forecast:
         equal = len(known) - shorter - longer
         sentences = []
         if shorter:
-            sentences.append(f"Switching shortens {shorter} of {len(pairs)} outages; `lbctl migrate plan` lists the steps.")
+            sentences.append(f"Switching shortens {shorter} of {len(pairs)} outages; {STEPS[self.other]}.")
         if equal:
             sentences.append(f"For {equal} of {len(pairs)}, switching gains nothing in the worst case.")
         if longer:
-            sentences.append(f"For {longer} of {len(pairs)}, MetalLB is faster.")
+            sentences.append(f"For {longer} of {len(pairs)}, {self.other} is faster.")
         return " ".join(sentences)
 
     @property
@@ -203,8 +211,10 @@ class Forecast:
             sentences.append("An application that looks up names also fails while the cluster DNS does.")
         else:
             sentences.append("No cluster DNS was found.")
+        if self.lacks_kube_proxy:
+            sentences.append(_OPEN_CONNECTIONS)
         sentences.append(_BLIND_SPOT)
-        if self.runs_metallb:
+        if self.other:
             sentences.append(_ASSUMED)
         return " ".join(sentences)
 
@@ -217,19 +227,27 @@ def forecast(
         return None
     pods = applications.pods or {}
     last_pods = LastPods(facts.nodes or (), applications.volumes, applications.deployments, applications.csi_drivers)
+    observed = facts  # Routes find their controllers by the real IPs.
+    other = METALLB if facts.runs_metallb else ""
+    if servicelb.is_alone(facts):
+        other = SERVICELB
+        facts = servicelb.as_if_installed(facts)
     site = Site(facts, pods, last_pods)
-    paths = list(route_paths(facts, applications, site.world.services))
+    if other == SERVICELB:
+        site.features = servicelb_features()
+    paths = list(route_paths(observed, applications, site.world.services))
     nodes = site.nodes if node is None else [NodeName(node)]
     gaps = (*site.features.unverified, *_gaps(facts, applications))
     hold_time_s = metallb_hold_time_s(facts) if facts.runs_metallb else None
     takeovers = Takeovers(facts, site.world, hold_time_s)
-    assumptions = tuple(_assumptions(facts, takeovers))
+    assumptions = (servicelb.ASSUMED,) if other == SERVICELB else tuple(_assumptions(facts, takeovers))
     rows = _rows(site, takeovers, paths, nodes, on_node)
-    if facts.runs_metallb:
+    if other:
         site.features = switched_features(facts, pods.values())
         for subject, switched in _rows(site, Takeovers(facts, site.world), paths, nodes, on_node).items():
             rows[subject].switched = switched
-    return Forecast(tuple(nodes), tuple(rows[subject] for subject in sorted(rows)), gaps, facts.runs_metallb, assumptions)
+    in_order = tuple(rows[subject] for subject in sorted(rows))
+    return Forecast(tuple(nodes), in_order, gaps, other, assumptions, site.features.lacks_kube_proxy)
 
 
 def _rows(

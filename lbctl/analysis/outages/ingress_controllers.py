@@ -10,11 +10,12 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.outages.availability import Feature, availability
 from lbctl.analysis.planners.prediction import lb_class
 from lbctl.facts.model import Facts
-from lbctl.routes.controllers import controller_of
+from lbctl.routes.controllers import controller_of, pods_of
 from lbctl.routes.matching import entries_of
 from lbctl.routes.model import Routing
 from metallb_py.kube.objects import Service
 from speaker.steering.avoidance.ingress.pod_clients import declines, is_ingress_controller
+from speaker.steering.avoidance.replaceable.workload_samples import runs_ingress_controller
 
 
 def is_unrecognized(controller: Service, services: Iterable[Service]) -> bool:
@@ -40,7 +41,9 @@ def results(routing: Routing, facts: Facts) -> list[CheckResult]:
         return []
     warnings = []
     for controller in controllers:
-        if is_unrecognized(controller, facts.visible_services):
+        pods = [pod for pod in pods_of(controller, facts) if pod.images]
+        is_known_by_pod = any(runs_ingress_controller(pod.images[0], pod.arguments) for pod in pods)
+        if not is_known_by_pod and is_unrecognized(controller, facts.visible_services):
             text = f"Service {controller.key} serves routes, but is not known to be an ingress controller"
             warnings.append(Finding("LB099", text, advisory=True))
     return [CheckResult("routes", "the speakers recognize the ingress controllers", (), warnings=tuple(warnings))]

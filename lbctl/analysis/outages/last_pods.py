@@ -14,6 +14,7 @@ import msgspec
 
 from config.model import Requirement, Selector
 from config.selectors import matches
+from lbctl import platforms
 from lbctl.analysis.outages import limits
 from lbctl.analysis.outages.limits import Cause, Weakness
 from lbctl.facts.workloads import (
@@ -26,11 +27,14 @@ from lbctl.facts.workloads import (
     PersistentVolume,
     PersistentVolumeSpec,
     Pod,
+    SpreadConstraint,
     Volume,
 )
+from lbctl.output.shell import pasteable
 from metallb_py.kube import objects
 
 _UNREACHABLE: Final = objects.Taint(key="node.kubernetes.io/unreachable", effect="NoExecute")
+_ONE_PER_NODE: Final = SpreadConstraint(topology_key="kubernetes.io/hostname", max_skew=1)
 _MINUTES_MAX_S: Final = 3600
 _LONGHORN_DRIVER: Final = "driver.longhorn.io"
 _ON_EVERY_NODE: Final = ("/etc/", "/proc/", "/sys/", "/run/", "/var/run/", "/var/log/", "/lib/modules/", "/dev/net/", "/usr/")
@@ -40,6 +44,11 @@ _NO_REPLICAS: Final = "Do not add replicas."
 _OWN_REPLICAS: Final = "Replicas help only if the application supports them, as Prometheus and Alertmanager do."
 _SCALE: Final = "Run Pods on two nodes. Scale the Deployment, unless it keeps state in memory or in its container."
 _SPREAD: Final = "Spread the Pods over two nodes, with topologySpreadConstraints."
+_K3S_WORKLOADS: Final = frozenset({"Deployment kube-system/traefik", "Deployment kube-system/coredns"})
+_K3S_EXAMPLE: Final = (
+    "In your clone of metallb-py, run `kubectl apply -f docs/examples/k3s.yaml`, which stops Traefik for about a minute. "
+    "If you have a HelmChartConfig for Traefik, first read docs/how-to/distributions.md#k3s."
+)
 _NOT_READY: Final = "Find out why its other replicas are not ready."
 _RESTART: Final = "A lower tolerationSeconds restarts it sooner, but may start a second copy if the node is only cut off."
 _SOONER: Final = f"Do not add replicas, which would share its data. {_RESTART}"
@@ -82,6 +91,7 @@ class LastPods:
         drivers: Iterable[CsiDriver] = (),
     ) -> None:
         self._nodes = list(nodes)
+        self._is_k3s = platforms.judge(self._nodes, None).distribution is platforms.Distribution.K3S
         self._deployments: dict[str, Deployment] = {deployment.key: deployment for deployment in deployments}
         self._attaches = {driver.metadata.name: driver.spec.attach_required for driver in drivers}
         self._by_claim: dict[tuple[str, str], PersistentVolumeSpec] = {}
@@ -116,7 +126,9 @@ class LastPods:
             remedy = obstacle.remedy if storage is None and kind != "StatefulSet" else f"{on_replicas} {obstacle.remedy}"
             return Cause(limits.UNTIL_REPAIR, f"{count}, {obstacle}", remedy, workload)
         because = count if storage is None else f"{count}, and {storage}"
-        remedy = _stateless_remedy(deployment, ready) if storage is None else storage.remedy
+        remedy = _stateless_remedy(pod, deployment, ready) if storage is None else storage.remedy
+        if remedy == _SCALE and self._is_k3s and workload in _K3S_WORKLOADS:
+            remedy = _K3S_EXAMPLE
         if api_loss is None:
             return Cause(limits.MINUTES, because, remedy, workload, unchecked=_NO_ROOM)
         if remedy in {_SOONER, _ONE_COPY}:
@@ -221,7 +233,10 @@ def _placement_obstacle(pod: Pod, deployment: Deployment | None, nodes: Sequence
     return None
 
 
-def _stateless_remedy(deployment: Deployment | None, ready: int) -> str:
+def _stateless_remedy(pod: Pod, deployment: Deployment | None, ready: int) -> str:
+    if ready > 1 and _ONE_PER_NODE in pod.spec.topology_spread_constraints:
+        command = pasteable("kubectl delete pod -n {} {}", pod.metadata.namespace, pod.metadata.name)
+        return f"Its topologySpreadConstraints apply only to new Pods, so replace one: {command}."
     if ready > 1:
         return _SPREAD
     if deployment is None:

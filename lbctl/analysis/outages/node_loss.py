@@ -21,7 +21,7 @@ from speaker.lost_pods import DNS_PORT
 _OFF_LINK: Final = Cause(
     limits.UNKNOWN,
     "failover is not checked for an IP outside the nodes' subnets (LB009)",
-    "Check that the router resolves the IP by ARP or NDP on the nodes' link. A route to one node cannot fail over.",
+    "Route the IP to the nodes' link, and connect from a client. A route to one node cannot fail over.",
 )
 
 
@@ -40,9 +40,12 @@ class NodeLoss:
         """Return the causes for the external clients of a LoadBalancer Service."""
         if not self._announcers[key].nodes:
             return [Cause(limits.UNKNOWN, "is not announced now", "See `lbctl status`.", service=key)]
+        service = self._site.world.services[key]
+        node_serves = key in self._pods.services or service.policy is TrafficPolicy.CLUSTER
+        if self._site.features.no_takeover and node_serves:
+            return [self._site.features.no_takeover]
         if last_pods := self._pods.of_last_pods(key):
             return last_pods
-        service = self._site.world.services[key]
         causes: list[Cause] = []
         if key in self._site.off_link:
             causes.append(_OFF_LINK)

@@ -45,8 +45,6 @@ class Site:
         self.api_servers = {node for node in self.nodes if self.caches.stores.runs_api_server(node)}
         self.dns = [key for key, service in self.services.items() if _is_cluster_dns(service)]
         self.pod_table = PodIpPlanner(self.caches, Scope.ALL, lb_class(facts), self.caches.failures.isolate)
-        controllers = [service for key, service in self.world.services.items() if is_ingress_controller(self.services[key])]
-        self.ingress_controllers_on = Counter(node for service in controllers for node in service.ready_nodes)
         self.ready: dict[ServiceKey, dict[str | None, list[Endpoint]]] = defaultdict(dict)
         """The ready endpoints, by Service and node."""
         self.forwarded_ips = _forwarded_ips(facts)
@@ -58,6 +56,14 @@ class Site:
                 if endpoint.is_ready:
                     self.ready[key].setdefault(endpoint.node_name, []).append(endpoint)
         self._sample_workloads()
+        controllers = filter(self.is_ingress_controller, self.world.services)
+        self.ingress_controllers_on = Counter(node for key in controllers for node in self.world.services[key].ready_nodes)
+
+    def is_ingress_controller(self, key: ServiceKey) -> bool:
+        """Return whether the speakers recognize an ingress controller by a Service, or by one of its Pods."""
+        samples = self.pod_table.workloads.samples
+        has_known_pod = any(samples.find_in_any([key], pod).is_ingress_controller for pod in samples.pods_read(key))
+        return has_known_pod or is_ingress_controller(self.services[key])
 
     def api_loss(self, node: NodeName) -> Weakness | None:
         """Return the weakness if no API server works without a node. etcd is taken to run beside the servers."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Final
 
 from lbctl import platforms
@@ -18,6 +19,7 @@ from lbctl.migrate.installed import FRR, FRR_K8S, parse_version
 from metallb_py.kube.objects import Pod
 
 METALLB_WAITS: Final = Weakness("MetalLB waits for Kubernetes to notice the dead node")
+SERVICELB_WAITS: Final = Weakness("Kubernetes must notice the dead node")
 _FRR_HOLD_TIME_S: Final = 180
 _FRR_HOLD_TIME_SINCE: Final = (0, 14, 9)
 _MAJORITY_MIN: Final = 3
@@ -26,6 +28,12 @@ _MAJORITY_MIN: Final = 3
 def metallb_features(facts: Facts) -> Features:
     """Return MetalLB's features. Only its layer 2 elections wait for memberlist; a router detects a dead node by itself."""
     return _without_features(METALLB_WAITS, Cause(limits.NO_OUTAGE), _metallb_election(facts))
+
+
+def servicelb_features() -> Features:
+    """Return the features of k3s's ServiceLB."""
+    no_takeover = Cause(limits.UNTIL_REPAIR, "ServiceLB uses the nodes' own IPs, so the clients of the dead node's IP fail")
+    return replace(_without_features(SERVICELB_WAITS, Cause(limits.NO_OUTAGE)), no_takeover=no_takeover)
 
 
 def _metallb_election(facts: Facts) -> Cause:
@@ -51,7 +59,7 @@ def metallb_hold_time_s(facts: Facts) -> int | None:
 
 def switched_features(facts: Facts, pods: Iterable[Pod]) -> Features:
     """Return the features of the install that `lbctl migrate plan` would choose, as far as the Nodes and Pods tell."""
-    platform = platforms.judge(facts.nodes or (), [(pod.metadata.name, _images(pod)) for pod in pods])
+    platform = platforms.judge(facts.nodes or (), [pod.metadata.name for pod in pods])
     if platform.obstacle:
         obstacle = Weakness(platform.obstacle)
         return _without_features(obstacle, obstacle.costs(limits.PATIENT_DETECTION))
@@ -67,6 +75,7 @@ def switched_features(facts: Facts, pods: Iterable[Pod]) -> Features:
         no_cluster_ip_redirects=no_steering or bypassed,
         no_marks=no_majority,
         steers=no_steering is None,
+        lacks_kube_proxy=platform.lacks_kube_proxy,
     )
 
 
@@ -80,7 +89,3 @@ def _without_features(reason: Weakness, detection: Cause, slow_election: Cause |
         no_marks=reason,
         steers=False,
     )
-
-
-def _images(pod: Pod) -> list[str]:
-    return [container.image for container in pod.spec.containers or ()]

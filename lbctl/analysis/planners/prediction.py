@@ -11,20 +11,23 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
+from msgspec.structs import replace
+
 import controller.decide.world
 import controller.observe
 from config.compile import Compiled, compile_config
 from config.cross_validation import ValidationContext
 from config.eligibility import node_obstacle
 from config.kinds import ConfigObject
-from config.model import EXCLUDE_LABEL, IPAddress, NodeName, ObjectRef, ServiceKey
+from config.model import EXCLUDE_LABEL, IPAddress, NodeName, ObjectRef, PoolName, ServiceKey
 from config.networks import NETWORKS
 from config.values import parse_address
 from controller import node_networks
 from controller.decide.decision import Change
 from controller.decide.decision import Decision as Allocation
+from controller.decide.last_ips import Last
 from controller.decide.plan import Planner
-from controller.decide.retention import PreviousIPs, RetentionEntry
+from controller.decide.retention import NO_ENTRY, PreviousIPs, RetentionEntry
 from controller.gateways.gateway import Gateway
 from controller.gateways.observe import fingerprint as gateway_fingerprint
 from controller.gateways.observe import gateway
@@ -116,9 +119,6 @@ def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
     if reported is None:
         return {}
     entries = {}
-    for key, last in reported.last_addresses.items():
-        addresses = tuple(map(parse_address, last.addresses))
-        entries[ServiceKey(key)] = RetentionEntry(addresses, 0.0, -last.age_s)
     for key, lost in reported.previous_addresses.items():
         addresses = tuple(map(parse_address, lost.addresses))
         awaited = tuple(map(parse_address, lost.awaited))
@@ -127,6 +127,10 @@ def _retention(facts: Facts) -> Mapping[ServiceKey, RetentionEntry]:
     for key, kept in reported.kept_for_deleted.items():
         addresses = tuple(map(parse_address, kept.addresses))
         entries[ServiceKey(key)] = RetentionEntry(addresses, kept.for_s, kept.for_s)
+    for key, left in reported.last_addresses.items():
+        pool = PoolName(left.restricted_pool) if left.restricted_pool else None
+        last = Last(tuple(map(parse_address, left.addresses)), -left.age_s, pool)
+        entries[ServiceKey(key)] = replace(entries.get(ServiceKey(key), NO_ENTRY), last=last)
     return entries
 
 

@@ -38,6 +38,11 @@ class Backend:
     slices: Sequence[objects.EndpointSlice] | None
 
     @property
+    def is_local(self) -> bool:
+        """Whether it has externalTrafficPolicy Local, so that its Pods decide which node announces it."""
+        return self.service.spec.external_traffic_policy == "Local"
+
+    @property
     def key(self) -> ServiceKey:
         """The Service's namespace/name."""
         return ServiceKey(self.service.key)
@@ -117,8 +122,11 @@ def ips_of(service: objects.Service | None) -> tuple[str, ...]:
     return tuple(map(str, assigned_ips(service)))
 
 
-def check(old: Backend, new: Backend, facts: Facts) -> Preflight:
-    """Return the errors and warnings for transferring the IPs of `old` to `new`."""
+def check(old: Backend, new: Backend, facts: Facts, move_warning: str = "") -> Preflight:
+    """Return the errors and warnings for transferring the IPs of `old` to `new`.
+
+    `move_warning` says what it costs if the IPs change their node.
+    """
     result = Preflight()
     ips = ips_of(old.service)
     _run_planners(old, new, facts, result)
@@ -132,11 +140,13 @@ def check(old: Backend, new: Backend, facts: Facts) -> Preflight:
             f"external-dns will point {join_limited(left_behind, 3)} at the next IP of {old.key}; "
             f"move its hostname annotation to {new.key}"
         )
-    both_local = all(backend.service.spec.external_traffic_policy == "Local" for backend in (old, new))
     if old.slices is None or new.slices is None:
         result.warnings.append("endpoints were not checked: no permission to list EndpointSlices")
-    elif both_local and old.nodes.isdisjoint(new.nodes):
+    elif old.is_local and new.is_local and old.nodes.isdisjoint(new.nodes):
         result.warnings.append(NO_COMMON_NODE)
+    may_move = old.is_local or new.is_local
+    if may_move and move_warning and NO_COMMON_NODE not in result.warnings:
+        result.warnings.append(f"the IP may move to another node, and {move_warning}")
     return result
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.planners.prediction import compiled
-from lbctl.analysis.requests import controller_flags
+from lbctl.analysis.requests.controller_flags import Publishing
 from lbctl.analysis.requests.results import doubtful, failed, some, too_new, undecided, unread
 from lbctl.facts.model import Facts
 from lbctl.routes.controllers import Controller, external_addresses, reported_services, services_at, tcp_ports
@@ -40,7 +40,7 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
         return _node_address(first, node, controller, advice)
     if any(first in service.cluster_ips for service in controller.services):
         return failed(ADDRESS, "LB202", f"{first} is the cluster IP of Service {controller}, not an external IP", advice)
-    may_be_intended = isinstance(entry, Gateway) or first in controller_flags.fixed_addresses(controller)
+    may_be_intended = isinstance(entry, Gateway) or first in Publishing(controller, entry).addresses
     if may_be_intended and not _is_in_pool(first, facts):
         return Hop(ADDRESS, State.NOT_TESTED, f"{shown} is no Service's IP, so a router or proxy must forward it")
     return failed(ADDRESS, "LB202", f"no Service has {shown}: it is outdated, or set in the controller", advice)
@@ -49,7 +49,7 @@ def address(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> H
 def _unpublished(entry: Ingress | Gateway, controller: Controller, facts: Facts) -> Hop:
     text = "no controller has published an address"
     advice = _how_to_publish(entry, controller)
-    source = controller_flags.published_service(controller, entry)
+    source = Publishing(controller, entry).service
     if source and facts.has_read("services", source) and facts.service(source) is None:
         text = f"the controller publishes the address of Service {source}, which does not exist"
     elif entry.is_new and (controller.addresses or controller.host_pods or not controller.services):
@@ -84,7 +84,7 @@ def _node_address(ip: str, node: str, controller: Controller, advice: str) -> Ho
 
 def _how_to_publish(entry: Ingress | Gateway, controller: Controller) -> str:
     key = controller.services[0].key if controller.services else "NAMESPACE/NAME"
-    setting = controller_flags.publish_setting(controller, entry, key)
+    setting = Publishing(controller, entry).setting(key)
     if not controller.services:
         return f"The controller needs a LoadBalancer Service (see `lbctl services -A`), and must publish its IP{setting}."
     if controller.addresses or controller.services[0].spec.type == "LoadBalancer":

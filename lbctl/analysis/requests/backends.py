@@ -9,7 +9,7 @@ from typing import Final
 from controller.gateways.ownership import GROUP
 from lbctl.analysis.explain.explanation import pending_steps
 from lbctl.analysis.explain.hops import ENDPOINTS, Hop, State, port_hop
-from lbctl.analysis.requests import backend_tls, controller_flags, policies
+from lbctl.analysis.requests import backend_tls, policies
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.analysis.services import endpoints, pod_ports
 from lbctl.documents.trees import at, objects_at
@@ -43,11 +43,11 @@ def follow(backend: Backend, route: Route, controllers: Sequence[Controller], su
         yield Hop("settings", State.NOT_TESTED, f"lbctl does not check {some(annotations)}")
     if isinstance(route, HTTPRoute) and service.metadata.namespace != route.namespace:
         yield _grant(service, route, survey)
-    if isinstance(route, IngressRoute) and (obstacle := Settings(controllers[0].pods).backend_obstacle(route, service)):
+    if controllers and (obstacle := Settings(controllers[0].pods).backend_obstacle(route, service)):
         yield failed(SERVICE, "LB206", *obstacle)
         return
     if service.spec.type == "ExternalName":
-        yield _external_name(route, controllers)
+        yield Hop(SERVICE, State.NOT_TESTED, "an ExternalName, which the controller resolves itself")
         return
     ports = [port for port in service.spec.ports or () if port.protocol == "TCP" and backend.port in {port.port, port.name}]
     if not ports:
@@ -119,13 +119,6 @@ def _missing_port(backend: Backend, service: Service, controllers: Sequence[Cont
     if any(controller.product == "nginx" for controller in controllers):
         return Hop(SERVICE, State.NOT_TESTED, f"{text}, but ingress-nginx also accepts a targetPort", hint=advice)
     return failed(SERVICE, "LB204", text, advice)
-
-
-def _external_name(route: Route, controllers: Sequence[Controller]) -> Hop:
-    if isinstance(route, Ingress) and any(map(controller_flags.refuses_external_names, controllers)):
-        advice = f"Start Traefik with --{controller_flags.EXTERNAL_NAMES}=true."
-        return failed(SERVICE, "LB206", "it is an ExternalName Service, which this Traefik does not allow", advice)
-    return Hop(SERVICE, State.NOT_TESTED, "an ExternalName, which the controller resolves itself")
 
 
 def _grant(service: Service, route: Route, survey: Survey) -> Hop:

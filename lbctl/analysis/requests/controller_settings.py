@@ -8,7 +8,7 @@ from typing import Final
 from lbctl.analysis.explain.hops import Hop, State
 from lbctl.analysis.requests.results import doubtful, failed, some, unread
 from lbctl.routes.controllers import Controller
-from lbctl.routes.model import HTTPRoute, IngressRoute, Route, Survey
+from lbctl.routes.model import HTTPRoute, Route, Survey
 from lbctl.routes.traefik import Settings
 
 NGINX: Final = "nginx.ingress.kubernetes.io"
@@ -41,7 +41,7 @@ def hops(route: Route, controller: Controller, survey: Survey) -> Iterator[Hop]:
     unknown = [*route.unknown_settings, *(f"{key} in its ConfigMap" for key in data if key.endswith("-snippet"))]
     if not _is_known(route, controller):
         unknown.append("the settings of this controller")
-    elif isinstance(route, IngressRoute):
+    elif controller.product == "traefik":
         unknown += Settings(controller.pods).doubts(route)
     if unknown:
         yield Hop(SETTINGS, State.NOT_TESTED, f"lbctl does not check {some(unknown)}")

@@ -95,11 +95,11 @@ class Chain:
             return
         spec = at(raw.document, "spec", dict[str, Any]())
         namespace = raw.metadata.namespace
-        if obstacle := self._settings.why_unread("Middleware", namespace, is_old=is_in_old_group(raw)):
+        if obstacle := self._settings.why_unread(traefik.CRD_PROVIDER, "Middleware", namespace, is_old=is_in_old_group(raw)):
             self._fail(f"Middleware {raw.key}: {obstacle[0]}", obstacle[1])
             return
         self.specs[raw.key] = spec
-        unknown = list(_unknown_options(spec))
+        unknown = [*_unknown_options(spec), *self._settings.unknown_flags(traefik.CRD_PROVIDER)]
         if is_in_old_group(raw) and self._settings.version is None:
             unknown.append("its old API group")
         for member in objects_at(spec, "chain.middlewares"):

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from typing import Any
+from typing import Any, Final
 
 from config.model import IPAddress
 from config.selectors import matches
 from config.text import join_limited
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.services import endpoints, pod_ports, reachability
+from lbctl.analysis.services import endpoints, reachability
 from lbctl.analysis.services.announcements import announcers
 from lbctl.documents.trees import at, objects_at
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, PodPort
 from lbctl.routes.parse import selector
 from metallb_py.kube.objects import RawObject, Service
+
+_HIDDEN: Final = "with externalTrafficPolicy: Cluster, the Pods see a node's IP"
 
 
 def isolating(policies: Iterable[RawObject], labels: Mapping[str, str]) -> list[RawObject]:
@@ -46,55 +48,38 @@ def source_filter(service: Service, port: str, facts: Facts) -> Finding | None:
 
     It is only a suspect: the CNI may enforce no policies, or keep the source IP.
     """
-    if service.spec.external_traffic_policy == "Local" or not port.endswith("/TCP"):
-        return None
     entry_nodes = announcers(service.key, facts).nodes
     if len(entry_nodes | endpoints.ready_nodes(service.key, facts)) == 1:  # A node may always reach its own Pods.
         return None
-    for pod in facts.pod_ports.get(service.key, ()):
-        if pod.port != port:
-            continue
-        policies = isolating(pod.policies, pod.labels)
-        rules = rules_for(policies, [pod.number])
-        blocks = _blocks(rules)
-        is_open_to_all = any(not rule.get("from") for rule in rules)
-        if is_open_to_all or not blocks or all(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts)):
-            continue
-        names = join_limited([policy.key for policy in policies], 3)
-        cidrs = join_limited([at(block, "cidr", "") for block in blocks], 3)
-        text = f"NetworkPolicy {names} admits {cidrs}, but with externalTrafficPolicy: Cluster, the Pods see a node's IP"
-        return Finding("LB078", text)
+    for pod, names, blocks in _filters_by_ip(service, facts):
+        if pod.port == port and not all(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts)):
+            cidrs = join_limited([at(block, "cidr", "") for block in blocks], 3)
+            return Finding("LB078", f"NetworkPolicy {names} admits {cidrs}, but {_HIDDEN}")
     return None
 
 
-def source_filters(service: Service, facts: Facts) -> list[Finding]:
-    """Return the distinct source_filter() of all ports."""
-    by_port = [source_filter(service, pod_ports.name_of(port), facts) for port in service.spec.ports or ()]
-    return [finding for finding in dict.fromkeys(by_port) if finding is not None]
+def notes(service: Service, facts: Facts) -> Iterator[str]:
+    """Yield the policies that may reject clients which they list, or admit clients which they do not."""
+    for pod, names, blocks in _filters_by_ip(service, facts):
+        if suspect := source_filter(service, pod.port, facts):
+            yield f"{suspect.text}; if connections fail, set it to Local"
+        admits_a_node = any(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts))
+        if admits_a_node and not any(map(_is_everybody, blocks)) and not service.spec.load_balancer_source_ranges:
+            remedy = "To limit the clients, set it to Local, or use spec.loadBalancerSourceRanges"
+            yield f"NetworkPolicy {names} may admit every client: {_HIDDEN}. {remedy}"
 
 
-def ineffective_filters(service: Service, facts: Facts) -> list[str]:
-    """Return a note for policies that list some clients, but admit all, because kube-proxy gives them a node's IP."""
-    if service.spec.external_traffic_policy == "Local" or service.spec.load_balancer_source_ranges:
-        return []
-    notes = []
+def _filters_by_ip(service: Service, facts: Facts) -> Iterator[tuple[PodPort, str, list[Mapping[str, Any]]]]:
+    """Yield each TCP port of a Pod that admits by IPs which kube-proxy hides, with the policies' names and their ipBlocks."""
+    if service.spec.external_traffic_policy == "Local":
+        return
     for pod in facts.pod_ports.get(service.key, ()):
         policies = isolating(pod.policies, pod.labels)
         rules = rules_for(policies, [pod.number])
-        blocks = _blocks(rules)
-        is_open_to_all = any(not rule.get("from") for rule in rules) or any(map(_is_everybody, blocks))
-        admits_a_node = any(_is_admitted(ip, blocks) for ip in _possible_sources(pod.address, facts))
-        if pod.port.endswith("/TCP") and admits_a_node and not is_open_to_all:
-            names = join_limited([policy.key for policy in policies], 3)
-            notes.append(
-                f"NetworkPolicy {names} may admit every client: with externalTrafficPolicy: Cluster, the Pods see a node's IP. "
-                "To limit the clients, set it to Local, or use spec.loadBalancerSourceRanges"
-            )
-    return list(dict.fromkeys(notes))
-
-
-def _blocks(rules: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    return [peer["ipBlock"] for rule in rules for peer in objects_at(rule, "from") if "ipBlock" in peer]
+        blocks = [peer["ipBlock"] for rule in rules for peer in objects_at(rule, "from") if "ipBlock" in peer]
+        is_open_to_all = any(not rule.get("from") for rule in rules)
+        if blocks and not is_open_to_all and pod.port.endswith("/TCP"):
+            yield pod, join_limited([policy.key for policy in policies], 3), blocks
 
 
 def _is_everybody(block: Mapping[str, Any]) -> bool:

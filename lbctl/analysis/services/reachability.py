@@ -7,16 +7,42 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import Final
 
+from config.codes import Symptom
 from config.model import InterfaceName, IPAddress
 from config.networks import Network, Networks
 from controller.node_networks import node_view, state_view
 from lbctl.analysis.findings import Finding, relayed
 from lbctl.analysis.services.announcements import Announcers
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Facts, assigned_ips, parse_ips
 from metallb_py.status.host import InterfaceStatus
 
 CONFLICT_RECENT_S: Final = 300.0
 """An older claim is only a warning: the host may have given the IP up."""
+
+
+def refutes(finding: Finding, facts: Facts) -> bool:
+    """Return whether the speakers have observed the opposite of what a warning predicts for its IPs."""
+    if not finding.ips:
+        return False
+    if finding.ips <= facts.connected:
+        return finding.is_refuted(Symptom.NO_CONNECTION)
+    return finding.ips <= resolved(facts) and finding.is_refuted(Symptom.UNANNOUNCED)
+
+
+@lru_cache(maxsize=2)
+def resolved(facts: Facts) -> frozenset[IPAddress]:
+    """Return the IPs for which a node has answered a probe, or a host that expects them on the node's link."""
+    plans = facts.sections(lambda status: status.plan).values()
+    asked_for = [address for plan in plans for address in plan.resolved_off_subnet]
+    return frozenset(parse_ips([*facts.uncontested, *asked_for]))
+
+
+def is_resolved_off_subnet(key: str, facts: Facts) -> bool:
+    """Return whether hosts have asked for each IP of a Service that is in no node's subnet."""
+    service = facts.service(key)
+    addresses = () if service is None else assigned_ips(service)
+    outside = {address for address in addresses if not nodes_in_subnet(address, networks(facts))}
+    return bool(addresses) and (outside or set(addresses)) <= resolved(facts)
 
 
 def bound_ips(key: str, facts: Facts) -> Iterator[Finding]:
@@ -47,7 +73,7 @@ def conflicts(key: str, addresses: Collection[str], nodes: Sequence[str], facts:
 
 
 def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Announcers, facts: Facts) -> Iterator[Finding]:
-    """Yield the IPs that a node announces over layer 2 from outside their subnet."""
+    """Yield the IPs that a node announces over layer 2 from outside their subnet. If no node is in that, see LB009."""
     known = networks(facts)
     for node in announcing.layer2:
         if node not in known:
@@ -65,10 +91,9 @@ def outside_subnet(key: str, addresses: Collection[IPAddress], announcing: Annou
             unnumbered = named and not of_family  # An interface that an L2Advertisement names needs no address.
             if in_subnet or unnumbered or address in node_ips(facts):
                 continue
-            inside = nodes_in_subnet(address, known) - {node}
-            if inside or not announcing.routers:
+            if inside := nodes_in_subnet(address, known):
                 where = f" on {', '.join(sorted(named))}" if named else ""
-                hint = f", unlike {min(inside)}" if inside else ""
+                hint = "" if node in inside else f", unlike {min(inside)}"
                 text = f"{node} announces {address}, but has no address in its subnet{where}{hint}"
                 yield Finding("LB068", text).about(address)
 

@@ -21,48 +21,26 @@ spec:
       annotations:
         summary: "{{ $labels.pod }} has not loaded a configuration"
         description: "{{ $labels.pod }} has had no configuration for a minute, and so serves no Service. See its log."
-    - alert: MetalLBAddressPoolExhausted
+    - alert: MetalLBServiceWithoutAddress
+      expr: max by (namespace) (metallb_controller_waiting_services) > 0
+      for: 2m
+      labels: {severity: critical}
+      annotations:
+        summary: "{{ $value }} LoadBalancer Services wait for an external IP"
+        description: "Clients cannot reach a Service that has no IP. lbctl doctor names each, and says why it waits."
+    - alert: MetalLBAddressPoolExhausted  # A pool may be full on purpose, so this needs a Service that waits.
       expr: >-
-        max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
+        (max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
         >= (max by (namespace, pool) (metallb_allocator_ipv4_addresses_total) > 0)
         or max by (namespace, pool) (metallb_allocator_ipv6_addresses_in_use_total)
         >= (max by (namespace, pool) (metallb_allocator_ipv6_addresses_total) > 0)
-        or max by (namespace, pool) (metallb_allocator_addresses_total) == 0
+        or max by (namespace, pool) (metallb_allocator_addresses_total) == 0)
+        and on (namespace) metallb_controller_waiting_services > 0
       for: 1m
       labels: {severity: critical}
       annotations:
         summary: "pool {{ $labels.pool }} has no free IPs in an IP family"
-        description: "Pool {{ $labels.pool }} cannot give an IP to another Service of that family. Add addresses, or free some."
-    - alert: MetalLBAddressPoolUsage75Percent
-      expr: >-
-        100 * max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv4_addresses_total) > 75
-        or 100 * max by (namespace, pool) (metallb_allocator_ipv6_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv6_addresses_total) > 75
-      labels: {severity: warning}
-      annotations:
-        summary: "more than 75 % of an IP family of pool {{ $labels.pool }} is in use"
-        description: "Pool {{ $labels.pool }} is more than 75 % full in an IP family. Add addresses before it runs out."
-    - alert: MetalLBAddressPoolUsage85Percent
-      expr: >-
-        100 * max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv4_addresses_total) > 85
-        or 100 * max by (namespace, pool) (metallb_allocator_ipv6_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv6_addresses_total) > 85
-      labels: {severity: warning}
-      annotations:
-        summary: "more than 85 % of an IP family of pool {{ $labels.pool }} is in use"
-        description: "Pool {{ $labels.pool }} is more than 85 % full in an IP family. Add addresses before it runs out."
-    - alert: MetalLBAddressPoolUsage95Percent
-      expr: >-
-        100 * max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv4_addresses_total) > 95
-        or 100 * max by (namespace, pool) (metallb_allocator_ipv6_addresses_in_use_total)
-        / max by (namespace, pool) (metallb_allocator_ipv6_addresses_total) > 95
-      labels: {severity: critical}
-      annotations:
-        summary: "more than 95 % of an IP family of pool {{ $labels.pool }} is in use"
-        description: "Pool {{ $labels.pool }} is more than 95 % full in an IP family. Add addresses before it runs out."
+        description: "A Service waits for an IP, and pool {{ $labels.pool }} is full. If it needs that pool, add addresses, or free some."
     - alert: MetalLBBGPSessionDown
       expr: metallb_bgp_session_up == 0
       for: 1m
@@ -73,7 +51,7 @@ spec:
     - alert: MetalLBAddressNotAnnounced  # A ServiceMonitor without honorLabels renames `service` to `exported_service`.
       expr: >-
         max by (namespace, service, ip) (label_replace(metallb_controller_service_address, "service", "$1", "exported_service", "(.+)"))
-        unless on (ip) metallb_speaker_announced
+        unless on (service, ip) label_replace(metallb_speaker_announced, "service", "$1", "exported_service", "(.+)")
       for: 2m
       labels: {severity: critical}
       annotations:

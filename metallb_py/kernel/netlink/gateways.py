@@ -9,18 +9,20 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import AsyncIterator, Callable, Container, Iterator
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
 from config.model import IPAddress
-from metallb_py.kernel.netlink.client import FAMILIES, aligned, connect, long_dump, read_attributes, receive
+from metallb_py.kernel.netlink.client import FAMILIES, aligned, attribute, connect, long_dump, read_attributes, receive, request
 from metallb_py.kernel.netlink.model import Route
 
 # linux/rtnetlink.h.
 RTM_NEWROUTE: Final = 24
 RTM_DELROUTE: Final = 25
 RTM_GETROUTE: Final = 26
+RTM_F_FIB_MATCH: Final = 0x2000
 RTMGRP_IPV4_ROUTE: Final = 0x40
 RTMGRP_IPV6_ROUTE: Final = 0x400
 RTA_DST: Final = 1
@@ -89,6 +91,17 @@ async def follow(publish: Callable[[Gateways], None]) -> None:
             except OSError as error:
                 if error.errno != errno.ENOBUFS:  # ENOBUFS means that notifications were dropped, so read all routes again.
                     raise
+
+
+def interfaces_to(addresses: Iterable[IPAddress]) -> set[str]:
+    """Return the interfaces of all next hops of the routes to these IPs."""
+    names: set[str] = set()
+    for address in addresses:
+        header = struct.pack("=BB6xI", FAMILIES[address.version], address.max_prefixlen, RTM_F_FIB_MATCH)
+        with suppress(OSError):  # There is no route.
+            route = request(RTM_GETROUTE, header + attribute(RTA_DST, address.packed))
+            names.update(socket.if_indextoname(index) for index, _ in _next_hops(read_attributes(route[RTMSG_SIZE:])))
+    return names
 
 
 async def routes_through(links: Container[int], version: int) -> AsyncIterator[Route]:

@@ -2,7 +2,11 @@
 
 A socket costs the interface's other traffic time even if its filter drops everything. One that listens to IPv4 or IPv6 makes
 Linux clone each packet of that family. A tap, which listens to all EtherTypes, costs a fraction of that, and a socket for any
-other EtherType nothing. So keep the first two kinds open only while a frame is expected.
+other EtherType nothing. So keep the first two kinds open only while a frame is expected, and open them before the request is
+sent. One stays open for as long as its frames fail to come. /proc/net/packet lists the open sockets; a tap has the Proto 0003.
+
+Opening and closing sockets costs an idle speaker a little CPU time, but reusing them would be worse. Binding a bound socket to
+another protocol waits for an RCU grace period, which would stall ARP replies and memberlist. So no socket is ever unbound.
 """
 
 from __future__ import annotations

@@ -52,10 +52,10 @@ def read(data: SiteStatus, facts: NodeFacts) -> NodeFacts:
 
 def _is_usable(password: bytes) -> bool:
     try:
-        password.decode()
+        key = password.decode().strip()
     except UnicodeDecodeError:
         return False
-    return 0 < len(password) <= PASSWORD_BYTES_MAX
+    return 0 < len(key.encode()) <= PASSWORD_BYTES_MAX
 
 
 def _placeholder(*, usable: bool) -> bytes:

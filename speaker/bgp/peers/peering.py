@@ -73,7 +73,7 @@ def resolve_peer(peer: Peer, config: Config, facts: NodeFacts) -> Resolution:
     """Build the session of one peer. Never raises."""
     findings: list[Finding] = []
     try:
-        password = _password(peer, facts, findings)
+        password = _password(peer, facts)
         peer = dataclasses.replace(peer, password=password, password_secret="")
         peering = _peering(peer, config, facts, findings)
     except _InvalidPeerError as error:
@@ -204,28 +204,23 @@ def _source_address(peer: Peer, facts: NodeFacts, findings: list[Finding]) -> IP
     return None
 
 
-def _password(peer: Peer, facts: NodeFacts, findings: list[Finding]) -> str:
+def _password(peer: Peer, facts: NodeFacts) -> str:
     """Return the password from its Secret or the peer. Messages say only where it comes from."""
     name = peer.password_secret
     if not name:
         return peer.password
     path = "spec.passwordSecret"
-    data = facts.secrets.get(name)
-    if not data:
-        message = f"Secret {name} has no password" if data is not None else f"there is no Secret {name} with a password"
-        remedy = "use a Secret of type kubernetes.io/basic-auth with the key password, in the BGPPeer's namespace"
-        raise _invalid(path, "no-password", message, remedy, name)
+    data = facts.secrets.get(name, b"")
     try:
-        password = data.decode()
+        password = data.decode().strip()  # `echo word | base64` adds a newline.
     except UnicodeDecodeError:
         message = f"the password in Secret {name} is not valid UTF-8"
         remedy = "encode it as UTF-8"
         raise _invalid(path, "no-password", message, remedy, name) from None
-    if password != password.strip():
-        message = f"the password in Secret {name} has leading or trailing whitespace, which is part of the password"
-        findings.append(
-            _warning(path, "blanks", message, "if that is unintended, create the Secret with printf or echo -n", name)
-        )
+    if not password:
+        message = f"Secret {name} has no password" if name in facts.secrets else f"there is no Secret {name} with a password"
+        remedy = "use a Secret of type kubernetes.io/basic-auth with the key password, in the BGPPeer's namespace"
+        raise _invalid(path, "no-password", message, remedy, name)
     return password
 
 

@@ -2,6 +2,8 @@
 
 An ICMP echo reply counts, and so does a TCP connection to the kubelet's port, whether accepted or refused. Time is counted in
 rounds of polling, so that a speaker that is short of CPU does not mistake its own delay for silence.
+
+A kernel also responds after Kubernetes and all containers were killed, as by k3s-killall.sh. has_stopped() recognizes that.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import Final
 from config.model import IPAddress
 from speaker.gossip.hosts.host_sockets import OpenPings
 from speaker.gossip.messages import HostState
+from speaker.processes.spawner import WITNESS_PORT
 
 KUBELET_PORT: Final = 10250
 ROUNDS: Final = 4
@@ -88,6 +91,30 @@ class HostProber:
         if alive:
             return HostState.ALIVE
         return HostState.SILENT if probes_pass else HostState.UNKNOWN
+
+    async def has_stopped(self, target: IPAddress, memberlist_port: int, control: IPAddress | None) -> bool:
+        """Return whether a host refuses the ports of its speaker, of the speaker's sidecar, and of its kubelet.
+
+        The sidecar outlasts a crash of the speaker and a restart of the kubelet or k3s, and the kubelet outlasts a Pod.
+        A firewall can refuse too, so the live host `control` must accept.
+        """
+        expected = {(target, WITNESS_PORT): False, (target, KUBELET_PORT): False}
+        if control is not None:
+            expected |= {(control, WITNESS_PORT): True, (control, KUBELET_PORT): True}
+        with suppress(OSError):  # No socket could be opened.
+            if await self._accepts(target, memberlist_port) is False:
+                return await asyncio.gather(*itertools.starmap(self._accepts, expected)) == list(expected.values())
+        return False
+
+    async def _accepts(self, address: IPAddress, port: int) -> bool | None:
+        """Return whether a TCP port accepts a connection, or refuses it; None if there is no answer."""
+        with closing(self._open_pings(0)) as pings:
+            for _ in range(ROUNDS):
+                pings.connect(address, (port,))
+                await asyncio.sleep(ROUND_S)
+                if pings.answered():
+                    return pings.accepted()
+        return None
 
     async def _rounds_to_reply(
         self, addresses: Collection[IPAddress], ports: Collection[int], patience: Callable[[], int], identifier: int = 0

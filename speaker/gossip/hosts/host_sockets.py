@@ -26,8 +26,14 @@ class Pings(Protocol):
     def send(self, address: IPAddress, ports: Collection[int]) -> None:
         """Send an echo request, and connect to these TCP ports. Raises OSError if no socket can be opened."""
 
+    def connect(self, address: IPAddress, ports: Collection[int]) -> None:
+        """Only connect to these TCP ports."""
+
     def answered(self) -> bool:
         """Return whether any request has got a reply."""
+
+    def accepted(self) -> bool:
+        """Return whether a TCP connection has been accepted."""
 
     def close(self) -> None:
         """Stop waiting for replies."""
@@ -55,6 +61,10 @@ class PingSockets:
             ping.connect((str(address), 0))
             ping.send(echo_request(address.version, self._identifier))
             self._sent[ping] = address
+        self.connect(address, ports)
+
+    def connect(self, address: IPAddress, ports: Collection[int]) -> None:
+        """Only connect to these TCP ports."""
         for port in ports:
             tcp = self._open(address, socket.SOCK_STREAM)
             tcp.connect_ex((str(address), port))
@@ -67,6 +77,10 @@ class PingSockets:
     def answered(self) -> bool:
         """Return whether any request has got a reply."""
         return any(_has_reply(sock, host, self._identifier) for sock, host in self._sent.items())
+
+    def accepted(self) -> bool:
+        """Return whether a TCP connection has been accepted."""
+        return any(sock.type == socket.SOCK_STREAM and _is_connected(sock) for sock in self._sent)
 
     def close(self) -> None:
         """Close the sockets."""
@@ -87,9 +101,15 @@ def _has_reply(sock: socket.socket, host: IPAddress, identifier: int) -> bool:
             _read_until_reply(sock, host, identifier)
             return True
         refused = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
-        return refused or bool(sock.getpeername())  # getpeername() fails unless the connection was accepted.
+        return refused or _is_connected(sock)
     except OSError:
         return False
+
+
+def _is_connected(sock: socket.socket) -> bool:
+    with suppress(OSError):
+        return bool(sock.getpeername())
+    return False
 
 
 def _read_until_reply(sock: socket.socket, host: IPAddress, identifier: int) -> None:

@@ -17,7 +17,7 @@ from memberlist.effects import Endpoint, Member, MemberEvent
 from memberlist.messages import State
 from metallb_py.kernel.timer import wait_until
 from metallb_py.telemetry.log import get_logger
-from speaker.decide.peer_table import Host
+from speaker.decide.peer_table import Host, PodSign, SpeakerState
 from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_sockets import OpenPings
 from speaker.gossip.hosts.host_watch import CHECKERS, HostWatch, ProbeHost, SendToMembers
@@ -121,14 +121,31 @@ class Hosts:
         control_names = [control.name for control in probe.controls]
         patience = partial(self._prober.patience, probe.target.name, *control_names)
         state = HostState.UNKNOWN
+        has_stopped = False
         try:
-            state = await self._compare(probe, patience)
+            state, has_stopped = await asyncio.gather(self._compare(probe, patience), self._has_stopped(probe))
+            if has_stopped:  # Nothing there serves, so all treat it like a host without power.
+                state = HostState.SILENT
+                self._membership.expect_no_restart(NodeName(probe.target.name))
         finally:
             extra_s = patience() * host_probe.ROUND_S
             changed = self.watch.probed(probe, state, self._now(), extra_s=extra_s)
             if changed:
-                self._log.info("host_probed", member=probe.target.name, result=state.value)
+                self._log.info("host_probed", member=probe.target.name, result="stopped" if has_stopped else state.value)
             self._wake.set()
+
+    async def _has_stopped(self, probe: ProbeHost) -> bool:
+        """Return whether a node's kubelet and containers were killed.
+
+        A speaker that has left, or that Kubernetes knows to be down, may lack its sidecar because its Pod is being replaced.
+        """
+        target = probe.target
+        row = self._peers[NodeName(target.name)]
+        was_killed = row.speaker is SpeakerState.DEAD and (row.pod is PodSign.STILL_READY or row.host is Host.SILENT)
+        if not probe.controls or not (was_killed or row.speaker is SpeakerState.SUSPECTED):
+            return False
+        control = None if row.host is Host.SILENT else probe.controls[0].address  # Its kubelet would log each repetition.
+        return await self._prober.has_stopped(target.address, target.port, control)
 
     async def _compare(self, probe: ProbeHost, patience: Callable[[], int]) -> HostState:
         """Return whether a host is alive, by probing it together with the hosts of live members (the "controls").

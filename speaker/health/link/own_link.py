@@ -191,10 +191,20 @@ class OwnLink:
         if self.pace(now) is not RouterPace.COUNTING or own.share <= tally.TOLERATED:
             self.loss = None
         elif self.loss is None or not self.loss.is_minority:  # Another node's later fault does not mend this link.
-            self.loss = tally.compare(own, self._others_tallies(by_router)) or self.loss
+            self.loss = self._compare(by_router) or self._compare(self._most_shared(by_router)) or self.loss
+
+    def _compare(self, own: dict[str, Tally]) -> Loss | None:
+        return tally.compare(tally.total(own.values()), self._others_tallies(own))
 
     def _own_tallies(self, now: float) -> dict[str, Tally]:
         return self.log.tallies(since=self.log.lossy_since(now))
+
+    def _most_shared(self, own: dict[str, Tally]) -> dict[str, Tally]:
+        """Leave out a lossy router that fewer nodes ask than another, such as the BGP peer of only some nodes."""
+        lossy = [router for router, counted in own.items() if counted.lost]
+        askers = {router: sum(router in report.tallies for report, _ in self._reports.values()) for router in lossy}
+        most = max(askers.values(), default=0)
+        return {router: counted for router, counted in own.items() if not counted.lost or askers[router] == most}
 
     def _others_tallies(self, own: dict[str, Tally]) -> dict[NodeName, Tally]:
         """Return each compared node's counts for the routers to which this one has lost requests; zero if they are unknown."""

@@ -27,7 +27,10 @@ _AWAY_POLL_S: Final = 1.0
 
 
 class PreemptRunner:
-    """Runs the delay before this node takes IPs back after a boot or repeated outages. Call update() with each snapshot."""
+    """Runs the delay before this node takes IPs back after a boot or repeated outages.
+
+    Call update() with each snapshot, and after each change of the `link`.
+    """
 
     def __init__(
         self,
@@ -53,7 +56,6 @@ class PreemptRunner:
         self._expects_others_until = self._now() + JOIN_WAIT_MAX_S
         self._published: tuple[PreemptState | None, float, bool] = (None, math.inf, False)
         self._timer = Timer(self.update)
-        link.listeners.append(self.update)
         self._publish()
 
     def member_missed(self, member: Member) -> None:

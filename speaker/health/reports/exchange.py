@@ -52,7 +52,7 @@ class HealthExchange:
             self._timer.set(self._common.wake_at())
             self._derived_from = plain
             # With fixed memberlist timings, a member's metadata lacks our marker. Its report proves that it runs metallb-py.
-            self._speakers = replace(plain, members=frozenset(health), health=health, all_ours=True) if health else plain
+            self._speakers = replace(plain, health=health, all_ours=True) if health else plain
         return self._speakers
 
     def others(self) -> Iterator[HealthReport]:

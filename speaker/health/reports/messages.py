@@ -12,14 +12,13 @@ from speaker.health.tally import Tally
 class ProbeFailed(msgspec.Struct, frozen=True, tag="probe-failed/v1"):
     """A report that probes through the recipient fail. `confirmed` says that they succeed through a third node.
 
-    `narrowed` is the fault to publish if the evidence is about one IP only. Only 0.14 reads `until_passed`.
+    `narrowed` is the fault to publish if the evidence is about one IP only.
     """
 
     fault: Fault
     service: ServiceKey | None = None
     confirmed: bool = True
     failed_rounds: int = 0
-    until_passed: bool = True
     narrowed: Fault | None = None
 
 
@@ -55,14 +54,6 @@ class LinkReport(msgspec.Struct, frozen=True, tag="link-report/v1"):
     carrier_s: float
 
 
-class StandInRequest(msgspec.Struct, frozen=True, tag="hold-request/v1"):
-    """Only 0.14 sends this: a request to answer ARP and NDP for the sender while its Pod is replaced."""
-
-
-class StandInRejected(msgspec.Struct, frozen=True, tag="hold-rejected/v1"):
-    """The reply to every StandInRequest. Without it, the sender would wait 3 s for each peer before it moves its IPs."""
-
-
 class PredecessorLeft(msgspec.Struct, frozen=True, tag="predecessor-left/v1"):
     """Tells a speaker how long ago the previous one on its node left, and with which preempt delay."""
 
@@ -77,7 +68,7 @@ class PredecessorReport(msgspec.Struct, frozen=True, tag="predecessor-report/v1"
 
 
 ProbeMessage = ProbeFailed | ProbeRequest | ProbePassed
-Message = ProbeMessage | LinkQuery | LinkReport | StandInRequest | StandInRejected | PredecessorLeft | PredecessorReport
+Message = ProbeMessage | LinkQuery | LinkReport | PredecessorLeft | PredecessorReport
 
 
 def encode(sender: NodeName, message: Message) -> bytes:

@@ -1,9 +1,6 @@
 """The health report in a speaker's memberlist metadata, and the cluster's health as it follows from all reports.
 
 A HealthReport is the wire format, which all releases share. NodeHealth is what it means.
-
-A node's health follows from its own speaker's report, except in an upgrade from 0.14. A speaker of that release may publish a
-restarting node's last report inside its own, and answer for that node's IPs. All speakers must then elect as 0.14 does.
 """
 
 from __future__ import annotations
@@ -66,22 +63,20 @@ class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
 class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health1"):
     """The node health that a speaker publishes in its memberlist metadata.
 
-    Only 0.14 sets `stands_in_for`: a restarting node for which it answers ARP and NDP, with that node's last report.
-
     A change to the ranking needs new `rules`, or a new tag, with which mixed versions ignore health. It is encoded as an
-    array, so fields may only be appended: speakers skip those that they do not know.
+    array, so fields may only be appended: speakers skip those that they do not know. The `unused` ones keep the places of
+    deleted fields, with the values that other releases expect there.
     """
 
     faults: tuple[Fault, ...] = ()
     addresses: tuple[bytes, ...] = ()
     proxy: KubeProxyState = KubeProxyState.UNKNOWN
     bgp: bool = False
-    stands_in_for: tuple[NodeName, HealthReport] | None = None
+    unused_5: Any = None
     peers_down: tuple[int, ...] = ()
     rules: int = Rules.BASIC
-    steers_plainly: int = Steers.NO.value
-    plain_evidence: Any = None
-    """These two hold the places of 0.14's `steers` and `evidence`. 0.14 has no tunnel, so the releases ignore each other's."""
+    unused_8: Any = 0
+    unused_9: Any = None
     gateways: Mapping[int, bool] = {}
     """The gateways that may work for this node, by a short ID, and whether each is known to; see gateways.py."""
     macs: Mapping[bytes, bytes] = {}
@@ -152,10 +147,7 @@ def decode(meta: bytes) -> HealthReport | None:
 
 
 def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, HealthReport | None]) -> Health:
-    """Return the health of the members, and of restarting nodes whose last report they relay.
-
-    Return IGNORED unless every member has a report.
-    """
+    """Return the health of the members; IGNORED unless each has a report."""
     live: dict[NodeName, HealthReport] = {}
     for node in sorted(members):
         report = reports.get(node)
@@ -165,11 +157,6 @@ def cluster_health(members: Collection[NodeName], reports: Mapping[NodeName, Hea
     uses_kube_proxy = any(report.proxy is KubeProxyState.SYNCED for report in live.values())
 
     health = {node: _health_of(report, uses_kube_proxy=uses_kube_proxy) for node, report in live.items()}
-    for report in live.values():
-        if report.stands_in_for is not None:
-            node, last_report = report.stands_in_for
-            last = _health_of(last_report, uses_kube_proxy=uses_kube_proxy)
-            health[node] = _with_predecessor(health[node], last_report) if node in live else _between_speakers(last)
     for node in _exempt_from_preempt_delay(health):
         health[node] = replace(health[node], preempt_delay=None)
     return health
@@ -218,16 +205,3 @@ def _bgp_restart(report: HealthReport) -> BgpRestart:
     if report.bgp_restarting:
         return BgpRestart.INTERRUPTED
     return BgpRestart.OPENING if report.bgp_starting else BgpRestart.NONE
-
-
-def _between_speakers(last: NodeHealth) -> NodeHealth:
-    """Return the health of a node for which a speaker of 0.14 answers, and whose next speaker has not joined yet."""
-    stopping = last.restart.stopping or Stopping.REPLACED  # The report may be from before SIGTERM.
-    return replace(last, bgp=False, restart=replace(last.restart, stopping=stopping))
-
-
-def _with_predecessor(health: NodeHealth, last_report: HealthReport) -> NodeHealth:
-    """Merge a new speaker's health with its predecessor's report, which a speaker of 0.14 still publishes. 0.14 ranks by it."""
-    faults = sorted({*health.faults, *last_report.faults})
-    delay = health.preempt_delay if last_report.stopping is Stopping.MAY_SHUT_DOWN else last_report.preempt_delay
-    return replace(health, faults=tuple(faults), preempt_delay=delay)

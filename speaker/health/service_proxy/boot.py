@@ -14,7 +14,8 @@ needs the uptime, which says nothing about a node in a container, or one that jo
 
 It is OVER when a sync or a passing probe has proven each IP family of the Services, and LATE_STARTUP_S after the speaker's
 start. A proxy without metrics is also trusted if it is healthy when a speaker starts later than FIRST_SPEAKER_S after the boot.
-Otherwise every restart of a speaker in the first minutes would move the node's IPs.
+Otherwise every restart of a speaker in the first minutes would move the node's IPs. For the same reason, the boot is no
+sign if a previous speaker has left IPs to the kernel after its own wait (subsystems/steering.py).
 """
 
 from __future__ import annotations
@@ -71,6 +72,12 @@ class BootWait:
         self._needed = {address.version for service in world.services.values() for address in service.addresses}
         if self._needed <= self._proven or len(world.cluster.nodes) == 1:
             self._state = _BootState.OVER
+
+    def previous_speaker_served(self) -> None:
+        """Stop taking the boot for a sign of missing rules."""
+        self._is_first_speaker = False
+        if self._state is _BootState.WAITING:
+            self._state = _BootState.WATCHING
 
     def proxy_polled(self, first_sync: FirstSync, now: float) -> None:
         """Extend or end the start-up wait, according to whether kube-proxy reports its first sync of rules."""

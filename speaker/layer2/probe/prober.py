@@ -14,7 +14,7 @@ from metallb_py.kernel.packets.sockets import Key, Listeners, OpenSocket, Packet
 from metallb_py.kernel.timer import Timer
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.layer2.arp_budget import ArpBudget
-from speaker.layer2.probe.arp_probe import Effect, ProbeResult, ProbeSchedule, ProbeScheduler, SendProbe
+from speaker.layer2.probe.arp_probe import NO_SOURCES, Effect, ProbeResult, ProbeSchedule, ProbeScheduler, SendProbe, Sources
 from speaker.layer2.responder.engine import PRECISE_FILTER_MAX
 
 _PROTOCOLS: Final = {4: Protocol.ARP, 6: Protocol.NDP}
@@ -49,9 +49,9 @@ class AddressProber:
         self._timer = Timer(self._step)
         self._filters_stale = False
 
-    def probe(self, address: IPAddress, interfaces: Iterable[InterfaceName], source: IPAddress | None = None) -> None:
-        """Probe an IP on these interfaces. If nothing answers, ask again from `source`, if given."""
-        self._scheduler.probe(address, interfaces, self._loop.time(), source)
+    def probe(self, address: IPAddress, interfaces: Iterable[InterfaceName], sources: Sources = NO_SOURCES) -> None:
+        """Probe an IP on these interfaces. If nothing answers, ask again from `sources`."""
+        self._scheduler.probe(address, interfaces, self._loop.time(), sources)
         self._filters_stale = True
         self._step_soon()
 

@@ -118,6 +118,10 @@ class ResponderEngine:
         """The interfaces of each owned address."""
         return self._responder.owned()
 
+    def resolved_off_subnet(self) -> set[IPAddress]:
+        """Return the owned IPs that a host has asked for, although they are outside the subnets of its link."""
+        return self._responder.resolved_off_subnet()
+
     def active_on(self, name: InterfaceName) -> Iterable[IPAddress]:
         """Yield the IPs for which this interface answers ARP or NDP now, except those that wait for forwarding rules."""
         for address, allowed in self.owned().items() if name in self._links else ():

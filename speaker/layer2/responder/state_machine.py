@@ -112,6 +112,9 @@ class _ResponderInterface(msgspec.Struct):
     answered_ips: dict[bytes, IPAddress] = msgspec.field(default_factory=dict)
     """The IPs that it replies for. The key is the packed address, as it appears in a request."""
 
+    resolved_off_subnet: set[IPAddress] = msgspec.field(default_factory=set)
+    """Those outside its subnets that a host has asked for, and so expects on this link."""
+
     queue: list[_ScheduledRound] = msgspec.field(default_factory=list)
     """A heap of announcements. A cancelled one stays in it, and is skipped when its time comes."""
 
@@ -125,6 +128,11 @@ class _ResponderInterface(msgspec.Struct):
         """Return whether the IP's initial series of gratuitous announcements is still in progress."""
         upcoming = self.next_announcement.get(address)
         return upcoming is not None and upcoming.round < ANNOUNCE_ROUNDS
+
+    def record_request(self, address: IPAddress) -> None:
+        """Record that a host resolves an IP in order to send to it."""
+        if not self.link.has_neighbor(address):
+            self.resolved_off_subnet.add(address)
 
     def serves(self, address: IPAddress) -> bool:
         """Return whether the interface can announce an address of this family."""
@@ -156,6 +164,10 @@ class Responder:
         """Return the packed addresses that an interface answers for."""
         port = self._ports.get(interface)
         return () if port is None else port.answered_ips.keys()
+
+    def resolved_off_subnet(self) -> set[IPAddress]:
+        """Return the owned IPs that a host has asked for, although they are outside the subnets of its link."""
+        return {address for port in self._ports.values() for address in port.resolved_off_subnet}
 
     def tick(self, now: float) -> list[SendFrame]:
         """Send the announcements that are due, up to STEP_ADDRESSES per interface."""
@@ -302,6 +314,7 @@ class Responder:
         port = self._ports.get(name)
         if port is not None:
             port.answered_ips.pop(address.packed, None)
+            port.resolved_off_subnet.discard(address)
             port.next_announcement.pop(address, None)
 
     def _start_burst(self, port: _ResponderInterface, address: IPAddress, now: float, first_round: int = 0) -> None:
@@ -356,6 +369,9 @@ def _reply_to_arp(port: _ResponderInterface, request: arp.ArpRequest) -> list[Ef
         return []
     if request.destination not in {arp.BROADCAST, own_mac}:
         return []  # It was sent to another host.
+    is_probe = not any(request.sender_ip)
+    if not is_probe and request.sender_ip != request.target:
+        port.record_request(address)
     reply = arp.reply_to(request, own_mac)
     return [SendFrame(port.link.name, reply, address, FrameKind.REPLY)]
 
@@ -374,5 +390,6 @@ def _reply_to_ndp(port: _ResponderInterface, solicitation: ndp.Solicitation) -> 
         assert isinstance(address, IPv6Address)
         reply = ndp.announcement(own_mac, port.link.link_local, address)
         return [SendFrame(port.link.name, reply, address, FrameKind.PROBE_ANSWER)]
+    port.record_request(address)
     reply = ndp.reply_to(solicitation, own_mac, port.link.link_local)
     return [SendFrame(port.link.name, reply, address, FrameKind.SOLICITED_ADVERTISEMENT)]

@@ -37,16 +37,16 @@ class AvoidanceKernel:
     """Owns the nftables table that redirects new connections, and does all slow work on it in background tasks.
 
     Call want() with each new set of redirects. Keep run() and the jobs `deleting` and `finding_pods` running.
+    `on_loaded` is called after each update of `redirects_loaded`.
     """
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: Environment, on_loaded: Callable[[], None]) -> None:
         self.problem = "it is starting"
         """Why this node cannot load redirects; empty if it can."""
         self.update_error = ""
         """Why the last update failed, while the rules from before stay in effect."""
         self.redirects_loaded = Redirects()
-        self.on_redirects_loaded: list[Callable[[], None]] = []
-        """Called after each update of `redirects_loaded`."""
+        self._on_loaded = on_loaded
         self.found_redirects = False
         """Whether redirects were removed whose content is unknown, as after a crash; until udp_cleaner.py resets it."""
         self.deleting = Job("delete the flows to avoided endpoints", self._delete_flows, environment.changed)
@@ -110,8 +110,7 @@ class AvoidanceKernel:
 
     def _set_loaded(self, redirects: Redirects) -> None:
         self.redirects_loaded = redirects
-        for listener in self.on_redirects_loaded:
-            listener()
+        self._on_loaded()
 
     async def _update_redirects(self) -> None:
         """Renew the lease, and load the wanted redirects if their rules differ from the loaded ones."""

@@ -23,7 +23,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from config.model import IPAddress, ServiceKey
@@ -92,11 +92,10 @@ class EndpointAvoidance:
         self.source_nat = SourceNatCheck(environment.proxy_client, step_soon)
         """Reads kube-proxy's settings, some of which rule out redirects of cluster IPs."""
         self.avoider = Avoider(observer, pods, lambda: self.source_nat.objection)
-        self.kernel = AvoidanceKernel(environment)
+        self.kernel = AvoidanceKernel(environment, self._on_redirects_loaded)
         self.cleaner = FlowCleaner(observer, peers, self.kernel, environment)
         self.udp_cleaner = UdpCleaner(observer, self.kernel, environment)
         self.pings = OldIpPings(ping_pod, peers, self.update_soon, PodBridges(ping_bridge, observer))
-        observer.listeners.append(self.avoider.changed)
 
     @property
     def problem(self) -> str:
@@ -114,6 +113,11 @@ class EndpointAvoidance:
     def redirected_ips(self) -> Iterable[IPAddress]:
         """Return the external IPs that have a redirect, once for each of their ports."""
         return (frontend.address for frontend in self.avoider.redirects.backends)
+
+    def services_changed(self, services: Collection[ServiceKey]) -> None:
+        """Record that these Services, of any type, or their EndpointSlices have changed."""
+        self.udp_cleaner.services_changed(services)
+        self.avoider.changed(services)
 
     def pod_read(self, service: ServiceKey) -> None:
         """Schedule an update of the redirects, because a Pod of this Service was read from the API."""
@@ -155,6 +159,10 @@ class EndpointAvoidance:
         self._timer.cancel()
         await self.kernel.stop()
 
+    def _on_redirects_loaded(self) -> None:
+        self.cleaner.wake_if_needed()
+        self.udp_cleaner.rules_loaded()
+
     def _on_timer(self) -> None:
         """Update the redirects, and tell the caller only if the result has changed."""
         avoider = self.avoider
@@ -180,7 +188,7 @@ class EndpointAvoidance:
                 old_ips_in_use=self.pings.in_use,
             )
         self.kernel.want(self.avoider.redirects, flows_to_delete)
-        self.pings.follow(self.avoider.redirects.pods.old_ips, self.avoider.caches.former_nodes)
+        self.pings.follow(self.avoider.redirects.pods.old_ips, self.avoider.caches.old_ips)
         self.cleaner.follow(self.avoider.redirects.pods, self.pings.abandoned)
         if watch is not None:
             # A watch that hangs looks like one without changes. A short one shows a hang, because it does not end on time.

@@ -1,4 +1,9 @@
-"""Every event, in every set-up, with both installs. `pytest -s` prints each outage, also those that are allowed."""
+"""Every event, in every set-up, with both installs. `pytest -s` prints each outage, also those that are allowed.
+
+    METALLB_LONG_TESTS=1 pytest -s tests/e2e/everyday/test_table.py
+
+Each Service gets ten new requests a second, by TCP and UDP in both IP families. Without the variable, only a few events run.
+"""
 
 from __future__ import annotations
 

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.needs("root", "nft", "conntrack", "nginx", "curl")
 PAGE = "leave-ingress-nginx.md"
 TRAEFIK = ROOT / "docs" / "examples" / "traefik.yaml"
 IP = "192.168.20.20"
+BASIC_INSTALL_WARNING = "warning: the IP may move to another node, ... n1, n2, n3 cannot forward them\n"
 STATUS_IPS = r'--output=jsonpath={.status.loadBalancer.ingress[*].ip}{"\n"}'
 
 
@@ -47,7 +48,12 @@ def with_short_readiness_delay(step: Step) -> Step:
     return Step(step.command.replace(f"{TRAEFIK.name} |", shortened), step.promised)
 
 
-def assert_migration_loses_nothing(shop: Shop) -> None:
+def assert_migration_loses_nothing(shop: Shop, warning: str = "") -> None:
+    def steps(title: str) -> list[Step]:
+        """`lbctl handover` prints the warning before what the page shows."""
+        shown = map(with_short_readiness_delay, section(PAGE, title))
+        return [Step(step.command, warning * step.command.startswith("lbctl handover") + step.promised) for step in shown]
+
     with skip_if_missing():
         binaries.traefik()
     user = shop.lab.user
@@ -59,10 +65,10 @@ def assert_migration_loses_nothing(shop: Shop) -> None:
     wait_until_published(user, "shop")
 
     with published_ips(user) as statuses, shop.traffic(IP) as traffic:
-        for step in section(PAGE, "Step by step"):
-            shop.follow([with_short_readiness_delay(step)])
+        for step in steps("Step by step"):
+            shop.follow([step])
             if step.command.startswith("lbctl handover"):
-                shop.follow([*section(PAGE, "Rollback"), step])
+                shop.follow([*steps("Rollback"), step])
                 traffic.enough_downloads.set()  # Later ones would not touch ingress-nginx.
         user.run("create", "ingress", "later", "--class=nginx", "--rule=later.example.com/*=shop:80")
         wait_until_published(user, "later")
@@ -77,7 +83,7 @@ def assert_migration_loses_nothing(shop: Shop) -> None:
 
 
 def test_documented_migration_loses_no_request(shop: Shop) -> None:
-    assert_migration_loses_nothing(shop)
+    assert_migration_loses_nothing(shop, BASIC_INSTALL_WARNING)
     shop.lab.user.delete_documents(documents([TRAEFIK]))
 
 

@@ -42,8 +42,9 @@ BESIDE_CALICO = [
 PEER_IS_BACK = Step(f"kubectl get bgppeers.metallb.io -n {NAMESPACE} -o name", "bgppeer.metallb.io/tor")
 
 
+@pytest.mark.parametrize("saves_ips", [True, False])
 async def test_a_restore_brings_back_the_ips_of_50_services_and_the_bgppeers_beside_calico(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, saves_ips: bool
 ) -> None:
     with skip_if_missing():
         programs = await asyncio.to_thread(binaries.install)
@@ -52,6 +53,7 @@ async def test_a_restore_brings_back_the_ips_of_50_services_and_the_bgppeers_bes
 
     async def follow(cluster: Cluster, commands: list[Step]) -> None:
         enter = Step(f"cd; export KUBECONFIG={cluster.server.kubeconfig}", "")
+        commands = [step for step in commands if saves_ips or "ips.env" not in step.command]
         await asyncio.to_thread(run, [enter, *commands], tmp_path, limit_s=500)
 
     before = {}
@@ -73,6 +75,9 @@ async def test_a_restore_brings_back_the_ips_of_50_services_and_the_bgppeers_bes
         cluster = account.cluster
         await cluster.quiet()
         await follow(cluster, [*RESTORE, PEER_IS_BACK])
-        await cluster.service("newcomer")
-        await cluster.service("web-25")
+        if saves_ips:
+            await cluster.service("newcomer")
+            await cluster.service("web-25")
+        else:
+            del before["web-25"]
         assert {name: await cluster.address(name) for name in before} == before

@@ -83,7 +83,10 @@ async def test_gateway_service_gets_and_retains_its_ip(tmp_path: Path) -> None:
 
             await until(condition_is_removed)
             service = await cluster.get("web-any")
-            assert (service.metadata.annotations or {}).keys() == {"metallb.io/ip-allocated-from-pool"}
+            assert (service.metadata.annotations or {}).keys() == {
+                "metallb.io/ip-allocated-from-pool",
+                "status.metallb-py.io/ips",
+            }
             assert await cluster.address("web-any") == "192.168.20.21"
 
 

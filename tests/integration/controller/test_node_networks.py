@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from config import crd
+from config.kinds import KINDS
 from config.kinds.configuration_state import LABEL_NODE_NAME
 from config.networks import GATEWAYS, NETWORKS
 from controller import node_networks, speaker_wait
+from lab.apiserver.server import serving
+from lab.cluster.relay import Listen
 from lab.waiting import until
 from metallb_py.kube.configuration_state import STATES
-from metallb_py.kube.resources import L2_ADVERTISEMENTS, NODES, PODS
+from metallb_py.kube.errors import NotFound
+from metallb_py.kube.resources import L2_ADVERTISEMENTS, NAMESPACES, NODES, PODS
 from tests.integration.permissions import set_rules, tokens
-from tests.support.api_servers import CLUSTER_ROLES
+from tests.support.api_servers import CLUSTER_ROLES, ROLES, client_of, define
 from tests.support.builders import NAMESPACE
 from tests.support.controller.cluster import Cluster
+from tests.support.ports import free_port
 
 ROLE = "metallb-system:controller"
 
@@ -23,6 +30,11 @@ ROLE = "metallb-system:controller"
 async def node(cluster: Cluster, name: str, address: str) -> None:
     await cluster.add(NODES, name)
     await cluster.set_status(NODES, name, addresses=[{"type": "InternalIP", "address": address}])
+
+
+async def starting_speaker(cluster: Cluster) -> None:
+    spec = {"serviceAccountName": "speaker", "containers": [{"name": "speaker", "image": "metallb-py"}]}
+    await cluster.client.create(PODS, {"metadata": {"name": "speaker"}, "spec": spec}, namespace=NAMESPACE)
 
 
 async def grant_on_nodes(cluster: Cluster, *verbs: str) -> None:
@@ -102,8 +114,7 @@ async def test_the_first_ip_waits_for_a_starting_speakers_gateway_but_not_for_ev
 ) -> None:
     monkeypatch.setattr(speaker_wait, "WAIT_S", 600.0 if reports else 0.5)
     token = (await tokens(cluster))["controller"]
-    spec = {"serviceAccountName": "speaker", "containers": [{"name": "speaker", "image": "metallb-py"}]}
-    await cluster.client.create(PODS, {"metadata": {"name": "speaker"}, "spec": spec}, namespace=NAMESPACE)
+    await starting_speaker(cluster)
     await cluster.pool()
     await cluster.service()
     async with cluster.controlled(token=token):
@@ -112,3 +123,37 @@ async def test_the_first_ip_waits_for_a_starting_speakers_gateway_but_not_for_ev
             annotations = {NETWORKS: "{}", GATEWAYS: "192.168.20.20"}
             await cluster.add(STATES, "speaker-n1", {"labels": {LABEL_NODE_NAME: "n1"}, "annotations": annotations})
         assert await cluster.address() == assigned
+
+
+@pytest.mark.parametrize("kept_verbs", [["list"], ["create"]])
+async def test_the_first_ip_waits_for_no_report_that_the_controller_may_not_watch(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, kept_verbs: list[str]
+) -> None:
+    monkeypatch.setattr(speaker_wait, "WAIT_S", 600.0)
+    token = (await tokens(cluster))["controller"]
+    rules = (await cluster.client.get(ROLES, "controller", NAMESPACE)).document["rules"]
+    (rule,) = [one for one in rules if one["resources"] == [STATES.plural]]
+    rule["verbs"] = kept_verbs
+    await set_rules(cluster, ROLES, "controller", rules)
+    await starting_speaker(cluster)
+    await cluster.pool()
+    await cluster.service()
+    async with cluster.controlled(token=token):
+        assert await cluster.address() == "192.168.20.20"
+
+
+async def test_the_first_ip_needs_only_the_crds_of_pools_and_l2_advertisements(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(speaker_wait, "WAIT_S", 600.0)
+    async with serving([Listen("127.0.0.1", free_port())], tmp_path / "api") as server, client_of(server) as client:
+        cluster = Cluster(server, client, tmp_path)
+        await define(client, crd.definition(KINDS["IPAddressPool"]), crd.definition(KINDS["L2Advertisement"]))
+        await client.create(NAMESPACES, {"metadata": {"name": NAMESPACE}})
+        await until(lambda: client.get(NAMESPACES, "default"), retry=NotFound)
+        await tokens(cluster)
+        await starting_speaker(cluster)
+        await cluster.pool()
+        await cluster.service()
+        async with cluster.controlled("--gateway-addresses"):
+            assert await cluster.address() == "192.168.20.20"

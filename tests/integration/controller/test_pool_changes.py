@@ -150,6 +150,22 @@ async def test_pruned_pools_that_return_one_by_one_after_a_restart_bring_their_i
     async with cluster.controlled():
         assert await held(cluster) == pending
         await cluster.pool("b", POOLS["b"])
-        assert await held(cluster, "b", unconfirmed=True) == HELD | {"films": ""}
+        assert await held(cluster, "b") == HELD | {"films": ""}
         await cluster.pool("a", POOLS["a"])
-        assert await held(cluster, "a", "b", unconfirmed=True) == HELD
+        assert await held(cluster, "a", "b") == HELD
+
+
+async def test_a_pending_service_waits_for_the_restricted_pool_that_follows_an_open_one(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def is_waiting() -> bool:
+        return (await cluster.status())["plan"]["services"]["default/web"]["reason"] != "NO_POOLS"
+
+    monkeypatch.setattr(pool_changes, "CONFIRM_S", 3600.0)
+    await cluster.service()
+    async with cluster.controlled():
+        await cluster.event("web", "AllocationFailed")
+        await cluster.pool("a", POOLS["a"])
+        await until(is_waiting)
+        await cluster.pool("b", POOLS["b"], serviceAllocation={"namespaces": ["default"]})
+        assert await cluster.address() == "192.168.20.30"

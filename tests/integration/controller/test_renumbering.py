@@ -70,7 +70,8 @@ async def test_fifty_services_keep_their_host_parts(cluster, monkeypatch, capsys
         await cluster.quiet()
         await cluster.change_pool("lan", addresses=ranges(3))
         await until(change_is_pending)
-        await cluster.service("new", ipFamilyPolicy="RequireDualStack")
+        # Without a request, it would wait as long as the others.
+        await cluster.service("new", ipFamilyPolicy="RequireDualStack", annotations={"metallb.io/address-pool": "lan"})
         await until_assigned(cluster, expected(2) | new)
     async with cluster.controlled():
         await until_assigned(cluster, expected(3) | new)

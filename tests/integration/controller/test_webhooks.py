@@ -100,6 +100,21 @@ async def test_a_profile_in_use_cannot_be_deleted(tmp_path: Path) -> None:
         assert 364 < (float(ends) - datetime.now(UTC).timestamp()) / 86400 < 366
 
 
+async def test_a_community_in_use_can_be_deleted_only_after_its_user_or_the_controller(tmp_path: Path) -> None:
+    async with hooked(tmp_path, as_written=True) as hooks:
+        await hooks.policy("Ignore")
+        async with hooks.cluster.controlled(*hooks.flags()):
+            await hooks.until_served()
+            for name in ("first", "second"):
+                await hooks.create(COMMUNITIES, name, communities=[{"name": name, "value": "1:1"}])
+                await hooks.create(ADS, name, communities=[name])
+            with pytest.raises(Forbidden, match="failed to delete Community first, used by BGPAdvertisement first"):
+                await hooks.client.delete(COMMUNITIES, "first", namespace=NAMESPACE)
+            await hooks.client.delete(ADS, "first", namespace=NAMESPACE)
+            await hooks.client.delete(COMMUNITIES, "first", namespace=NAMESPACE)
+        await hooks.client.delete(COMMUNITIES, "second", namespace=NAMESPACE)
+
+
 async def test_peers_are_converted_between_their_versions(tmp_path: Path) -> None:
     async with hooked(tmp_path) as hooks, hooks.cluster.controlled(*hooks.flags()):
         await hooks.until_served()

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from config.model import PoolName
+from config.rules import NOTED_IPS
 from controller.observe import ADDRESS_ASSIGNED
 from lab.waiting import until
 from metallb_py.kube.client import PatchKind
@@ -166,7 +167,12 @@ async def test_a_status_that_is_not_plain_is_rewritten_and_ip_mode_vip_is_left_a
         SERVICES,
         "vip",
         {
-            "metadata": {"annotations": {"metallb.io/ip-allocated-from-pool": "default"}},
+            "metadata": {
+                "annotations": {
+                    "metallb.io/ip-allocated-from-pool": "default",
+                    "status.metallb-py.io/ips": "default/vip 192.168.20.22",
+                }
+            },
             "status": {"loadBalancer": {"ingress": [{"ip": "192.168.20.22", "ipMode": "VIP"}]}},
         },
         namespace="default",
@@ -435,7 +441,9 @@ async def test_assigned_condition_reports_state_and_reason(cluster: Cluster) -> 
 async def test_existing_holder_is_not_written_just_for_a_condition(cluster: Cluster) -> None:
     await cluster.pool()
     await cluster.service()
-    before = await cluster.write_status("web", {"ip": "192.168.20.21"}, pool=PoolName("default"))
+    await cluster.write_status("web", {"ip": "192.168.20.21"}, pool=PoolName("default"))
+    noted = {"metadata": {"annotations": {NOTED_IPS: "default/web 192.168.20.21"}}}
+    before = await cluster.client.patch(SERVICES, "web", noted, namespace="default", kind=PatchKind.MERGE)
     async with cluster.controlled():
         await cluster.quiet()
         assert (await cluster.get()).metadata.resource_version == before.metadata.resource_version

@@ -17,7 +17,8 @@ from lab.waiting import until
 from lbctl.__main__ import main
 from metallb_py.kube.client import PatchKind
 from metallb_py.kube.resources import NAMESPACES, SERVICES
-from tests.integration.permissions import allow
+from tests.integration.permissions import allow, create
+from tests.support.builders import NAMESPACE
 from tests.support.controller.cluster import Cluster, a_cluster, ips
 
 
@@ -54,9 +55,9 @@ async def test_ip_is_transferred_to_another_service(cluster: Cluster, capsys: py
     assert await lbctl("svc/old", "svc/new", "--force") == 0
     assert said(capsys) == (
         "transferring 192.168.20.20 from default/old to default/new default/new has 192.168.20.20; "
-        "default/old has 192.168.20.21"
+        "default/old has 192.168.20.22"
     )
-    assert [ips(await cluster.get(name)) for name in ("old", "new")] == ["192.168.20.21", "192.168.20.20"]
+    assert [ips(await cluster.get(name)) for name in ("old", "new")] == ["192.168.20.22", "192.168.20.20"]
     assert await cluster.event("new", "TookOver") == 'Took 192.168.20.20 over from "default/old"'
     assert await cluster.event("old", "HandedOver") == 'Handed 192.168.20.20 over to "default/new"'
 
@@ -175,3 +176,17 @@ async def test_an_interrupted_handover_reports_the_state_and_cleans_up(tmp_path:
         output, _ = await process.communicate()
         assert (process.returncode, await requests(cluster, "old")) == (status, set())
         assert b"default/old has 192.168.20.20" in output
+
+
+@pytest.mark.parametrize(
+    ("policy", "flags", "warnings"), [("Local", [], 1), ("Local", ["--traffic-steering"], 0), ("Cluster", [], 0)]
+)
+async def test_a_possible_move_without_forwarding_is_a_warning(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], policy: str, flags: list[str], warnings: int
+) -> None:
+    metadata = {"name": "speaker-n1", "namespace": NAMESPACE, "labels": {"app": "metallb", "component": "speaker"}}
+    spec = {"nodeName": "n1", "containers": [{"name": "speaker", "image": "image:7", "args": flags}]}
+    await create(cluster, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    await cluster.change("new", spec={"externalTrafficPolicy": policy})
+    assert await lbctl("svc/old", "svc/new") == 0
+    assert " ".join(capsys.readouterr().err.split()).count("n1 cannot forward them") == warnings

@@ -342,3 +342,34 @@ async def test_lbctl_passes_only_what_traefik_serves_and_fails_nothing_that_it_s
     for subject in ("object", "URL"):  # To check nothing is no solution.
         assert results[subject, "served", "passes"] >= 0.45 * ROUTES
         assert results[subject, "dead", "fails"] >= ROUTES // 4
+
+
+@pytest.mark.parametrize(
+    ("option", "is_served", "said"),
+    [("allowemptyservices", True, "passes"), ("crossprovidernamespaces=traefik", False, "not checked")],
+)
+async def test_an_unknown_flag_of_the_provider_leaves_its_routes_not_checked(option, is_served, said, cluster) -> None:
+    client = cluster.client
+
+    async def serves(name):
+        return await traefik.backend_for(Url("http", f"{name}.example.com", traefik.ports["http"], "/app")) == name
+
+    async def has_settled():
+        ingresses = (await read.routing(client, "default")).ingresses
+        has_published = all(ingress.addresses for ingress in ingresses)
+        return has_published and await serves("z-ingress") and await serves("z-ingressroute")
+
+    async with AsyncExitStack() as stack:
+        traefik = Traefik(cluster, stack)
+        await surroundings(traefik)
+        await create(traefik, "Ingress", "shop", annotated("middlewares", "default-gzip@kubernetescrd"))
+        await create(traefik, "Ingress", "z-ingress")
+        await create(traefik, "IngressRoute", "z-ingressroute")
+        async with traefik.running(f"--providers.kubernetesingress.{option}"):
+            await until(has_settled, retry=ConnectionError)
+            assert await serves("shop") == is_served
+            facts = await survey.with_pods(client, await api.read(client, lb_namespace=NAMESPACE, namespace="default"))
+            everything = await survey.of_all(client, await read.routing(client, "default"), facts, "default")
+    references = {name: getattr(everything, name) for name in ("policies", "grants", "middlewares", "middleware_objects")}
+    (route,) = (route for route in everything.routes if route.name == "shop")
+    assert verdict(replace(survey.of_routes(everything.routing, route), **references), facts) == said

@@ -371,6 +371,16 @@ async def test_a_wrong_installation_namespace_names_the_right_one(cluster: Clust
         assert f"--metallb-namespace {NAMESPACE}" in capsys.readouterr().err
 
 
+async def test_maintenance_warns_of_both_moves_without_steering(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    metadata = {"name": "speaker-n9", "namespace": NAMESPACE, "labels": {"app": "metallb", "component": "speaker"}}
+    spec = {"nodeName": "n9", "containers": [{"name": "speaker", "image": "image:7"}]}
+    await create(cluster, {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n9"}})
+    await create(cluster, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    for verb, warns in (("start", True), ("stop", True), ("stop", False)):
+        assert await lbctl("maintenance", verb, "n9", "--kubeconfig", str(cluster.server.kubeconfig)) == 0
+        assert ("n9 cannot forward them" in capsys.readouterr().out) == warns
+
+
 async def test_the_installation_namespace_is_detected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with a_cluster(tmp_path) as cluster:
         for namespace, said in (("lb", "controller: image:7"), ("lb2", "lb, lb2; choose one")):

@@ -10,12 +10,14 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 
 from lab.cluster import binaries
 from lab.runtime.processes import GO_ENV
-from tests.support.programs import skip_if_missing
+from tests.support.programs import PREVIOUS_RELEASE, skip_if_missing
 from tools.release.chart import CHART
+from tools.release.product import ROOT
 
 Values = dict[str, Any]
 NAMESPACE = "metallb-system"
@@ -56,3 +58,15 @@ def template(values: Values | str = "", *flags: str, chart: Path = CHART, releas
 
 def ignored(text: str) -> list[str]:
     return re.findall(r"^# ignored value: (.*)", text, re.MULTILINE)
+
+
+def images(text: str) -> set[str]:
+    return set(re.findall(r'^ +image: "(.*)"$', text, re.MULTILINE))
+
+
+def released_chart(folder: Path) -> Path:
+    archive = subprocess.run(["git", "archive", PREVIOUS_RELEASE, "charts"], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"this checkout lacks commit {PREVIOUS_RELEASE}")
+    subprocess.run(["tar", "--extract"], cwd=folder, input=archive.stdout, check=True)
+    return folder / "charts" / CHART.name

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from lab.harness.site import BASIC
-from tests.integration.release.helm import EVERYTHING, NAMESPACE, Values, ignored, template
+from tests.integration.release.helm import EVERYTHING, NAMESPACE, Values, ignored, images, template
 from tests.support.installs.manifests import MANIFESTS, Objects, by_name, with_components
 from tests.support.installs.newest_metallb import NEWEST
 from tests.support.marks import LONG
@@ -22,6 +22,7 @@ from tools.release.chart_archive import package_chart
 from tools.release.product import product
 
 OTHERS = {
+    "extraObjects": [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x"}}],
     "scope": "LoadBalancer",
     "logLevel": "debug",
     "naming": "metallb-py",
@@ -36,10 +37,6 @@ OTHERS = {
 
 def objects(text: str) -> Objects:
     return by_name(filter(None, yaml.load_all(text, yaml.CSafeLoader)))
-
-
-def images(text: str) -> set[str]:
-    return set(re.findall(r'^ +image: "(.*)"$', text, re.MULTILINE))
 
 
 def comparable(found: Objects) -> Objects:
@@ -200,6 +197,8 @@ def test_only_frr_related_metallb_values_are_ignored() -> None:
     values: Values = {}
     for path in (tuple(key.split(".")) for key in NEWEST["values"].split()):
         values = with_value(values, path, defaults.get(path, 17472))
+    for component in ("controller", "speaker"):
+        values[component]["image"]["repository"] = "example.org/metallb-py"
     assert [key for key in ignored(template(values)) if "frr" not in key] == [
         "speaker.bgpDebounceTimeout",
         "speaker.initContainers",
@@ -264,32 +263,6 @@ def test_null_removes_the_controllers_fixed_user() -> None:
 
 
 @pytest.mark.parametrize(
-    ("naming", "image", "used"),
-    [
-        ("auto", "{repository: quay.io/metallb/speaker, tag: main}", ""),
-        ("auto", "{repository: mirror.example.org/metallb-speaker}", ""),
-        ("auto", "{repository: mirror.example.org/metallb/speaker, tag: v0.15.0}", ""),
-        ("auto", "{repository: mirror.example.org/lb, tag: v0.15.2}", ""),
-        ("auto", "{tag: 'v0.15.2@sha256:00'}", ""),
-        ("metallb", "{repository: mirror.example.org/lb, tag: stable}", ""),
-        ("auto", "{repository: example.org/lb, tag: stable}", "example.org/lb:stable"),
-        ("auto", "{repository: example.org/speaker, tag: v0.14.0}", "example.org/speaker:v0.14.0"),
-        ("auto", "{repository: example.org/metallb/speaker, tag: v0.14.0}", "example.org/metallb/speaker:v0.14.0"),
-        ("metallb", "{repository: example.org/metallb-py, tag: v0.15.2}", f"example.org/metallb-py:v{product().version}"),
-    ],
-)
-def test_an_image_is_used_unless_it_was_meant_for_metallb(naming: str, image: str, used: str) -> None:
-    text = template(f"{{naming: {naming}, speaker: {{image: {image}}}, controller: {{image: {image}}}}}")
-    assert images(text) == {used or product().image}
-
-
-@pytest.mark.parametrize("tag", ["v0.14.0", f"v{product().version}-2"])
-def test_a_stored_tag_of_ours_or_of_another_build_is_used(tag: str) -> None:
-    text = template(f"image: {{repository: example.org/metallb-py, tag: {tag}}}")
-    assert images(text) == {f"example.org/metallb-py:{tag}"}
-
-
-@pytest.mark.parametrize(
     ("release", "values", "fullname", "app"),
     [
         ("my-metallb", "", "my-metallb", "metallb"),
@@ -334,7 +307,7 @@ def test_as_a_subchart_it_leaves_the_parents_values_alone(tmp_path: Path) -> Non
 
 def test_without_lookup_frr_k8s_needs_confirmation_and_keeps_its_metric_names() -> None:
     served = "--api-versions=frrk8s.metallb.io/v1beta1"
-    with pytest.raises(AssertionError, match="Prune=false"):
+    with pytest.raises(AssertionError, match="Pruning removes a bundled frr-k8s"):
         template("naming: metallb", served)
     assert "METALLB_BGP_TYPE, value: frr-k8s" in template("{naming: metallb, migration: {confirm: true}}", served)
     assert "METALLB_BGP_TYPE" not in template("", served)
@@ -394,6 +367,20 @@ def test_no_alert_watches_a_component_that_is_turned_off(values: str, left_out: 
     found = objects(template(values, "--set=prometheus.prometheusRule.enabled=true"))
     alerts = {one["alert"] for one in found["PrometheusRule", NAMESPACE, "metallb"]["spec"]["groups"][0]["rules"]}
     assert {"MetalLBNoLeader", "MetalLBAddressNotAnnounced"} - alerts == left_out
+
+
+@pytest.mark.parametrize(
+    ("usage", "percents"),
+    [
+        ({}, []),
+        ({"enabled": True}, ["75", "85", "95"]),
+        ({"excludePools": "full"}, ["75", "85", "95"]),
+        ({"enabled": False, "thresholds": [{"percent": 60}]}, []),
+    ],
+)
+def test_a_filling_pool_alerts_only_those_who_ask(usage, percents) -> None:
+    rendered = template({"prometheus": {"prometheusRule": {"enabled": True, "addressPoolUsage": usage}}})
+    assert re.findall(r"alert: MetalLBAddressPoolUsage(\d+)Percent", rendered) == percents
 
 
 def test_pool_alerts_take_thresholds_severities_and_exclusions() -> None:

@@ -1,17 +1,15 @@
-"""The lists of tools/requirements/ have wheels for other machines, and hold what their commands import."""
+"""The lock has wheels for other machines, and each purpose of tools/set-up.sh gets what its commands import."""
 
-import re
+import shutil
 import subprocess
 import sys
-from importlib.metadata import packages_distributions
 
 import pytest
-from packaging.requirements import Requirement
-from packaging.utils import canonicalize_name
 
 from tests.support.isolation import host_network
 from tests.support.marks import long
 from tools.release.product import ROOT
+from tools.release.wheels import LOCK
 
 IMPORT_WITHOUT = """
 import importlib, sys
@@ -21,46 +19,41 @@ for name in sys.argv[2:]:
 from lbctl.commands import SUBCOMMANDS, build_parser
 build_parser(SUBCOMMANDS)
 """
+FOR_DEPLOY = ["--group=deploy", "--excludes=tools/requirements/not-in-deploy.txt"]
 
 
-def requirements(name):
-    text = (ROOT / f"tools/requirements/{name}.txt").read_text()
-    return [Requirement(line) for line in re.findall(r"(?m)^(\w.*) \\$", text)]
-
-
-@pytest.mark.parametrize(
-    ("name", "modules"),
-    [
-        ("deploy", "tools.deploy.__main__ lab.cluster.binaries"),
-        ("lab", "lab.__main__ lab.cluster.__main__ speaker.run controller.run"),
-    ],
-)
-def test_a_list_has_what_its_commands_import(name, modules):
-    left_out = {wanted.name for wanted in requirements("lock")} - {wanted.name for wanted in requirements(name)}
-    hidden = [module for module, packages in packages_distributions().items() if canonicalize_name(packages[0]) in left_out]
-    assert "kubernetes" in hidden
-    subprocess.run([sys.executable, "-c", IMPORT_WITHOUT, " ".join(hidden), *modules.split()], cwd=ROOT, check=True)
+@pytest.mark.installs
+def test_each_purpose_gets_what_its_commands_import(tmp_path):
+    clone = tmp_path / "clone"
+    shutil.copytree(ROOT, clone, symlinks=True, ignore=shutil.ignore_patterns(".*", "build", "dist", "tests", "__pycache__"))
+    purposes = {
+        "deploy": ["tools.deploy.__main__", "lab.cluster.binaries", "rattler"],
+        "lab": ["lab.__main__", "lab.cluster.__main__", "speaker.run", "controller.run"],
+    }
+    for purpose, modules in purposes.items():
+        with host_network():
+            subprocess.run(
+                ["env", f"PYTHON3={sys.executable}", "sh", clone / "tools/set-up.sh", f"--for={purpose}"], check=True
+            )
+        subprocess.run([clone / ".venv/bin/python", "-c", IMPORT_WITHOUT, "", *modules], cwd=clone, check=True)
+    assert not (clone / ".venv/bin/pytest").exists()
 
 
 @long
 @pytest.mark.installs
-@pytest.mark.parametrize("python", ["3.14", "3.15"])
 @pytest.mark.parametrize(
-    ("system", "machine", "lists"),
-    [("linux", "aarch64", "lock docs"), ("darwin", "arm64", "deploy download"), ("darwin", "x86_64", "deploy download")],
+    ("target", "choice"),
+    [
+        ("aarch64-manylinux_2_36", ["--all-extras", "--group=docs", "--group=set-up"]),
+        ("aarch64-apple-darwin", FOR_DEPLOY),
+        ("x86_64-apple-darwin", FOR_DEPLOY),
+    ],
 )
-def test_pip_finds_wheels_for_another_machine(system, machine, lists, python, tmp_path):
-    # pip would evaluate the markers for this machine.
-    markers = {"sys_platform": system, "platform_machine": machine, "python_full_version": f"{python}.2"}
-    platforms = [f"macosx_13_0_{machine}"]
-    if system == "linux":
-        platforms = [f"manylinux2014_{machine}", *(f"manylinux_2_{minor}_{machine}" for minor in range(17, 37))]
-    command = [sys.executable, "-m", "pip", "install", "--quiet", "--dry-run", "--no-deps", "--only-binary=:all:"]
-    command += [f"--target={tmp_path}", f"--python-version={python}", *(f"--platform={name}" for name in platforms)]
-    for name in lists.split():
-        needed = [wanted for wanted in requirements(name) if not wanted.marker or wanted.marker.evaluate(markers)]
-        with host_network():
-            subprocess.run([*command, *(f"{wanted.name}{wanted.specifier}" for wanted in needed)], check=True)
+def test_the_lock_has_wheels_for_another_machine(target, choice, tmp_path):
+    command = ["sh", "tools/uv.sh", sys.executable, "pip", "install", "--quiet", "--dry-run", f"--target={tmp_path}"]
+    command += ["--only-binary=:all:", f"--python-platform={target}", f"--constraints={LOCK}", "--requirements=pyproject.toml"]
+    with host_network():
+        subprocess.run([*command, *choice], cwd=ROOT, check=True)
 
 
 def test_deploy_and_its_downloads_need_no_netlink_which_macos_lacks():

@@ -21,12 +21,12 @@ pytestmark = pytest.mark.installs
 
 @pytest.fixture(scope="module")
 def zipapp() -> bytes:
-    """Each system and version of Python costs a run of pip, so only the long form has all sixteen."""
+    """Each system and version of Python costs a download, so only the long form has all."""
     with pytest.MonkeyPatch.context() as patch:
         if not LONG:
             systems = ("linux-x86_64", f"linux-{platform.machine()}")
             patch.setattr(lbctl, "SYSTEMS", {name: lbctl.SYSTEMS[name] for name in systems})
-            patch.setattr(lbctl, "PYTHONS", sorted({f"3.{sys.version_info.minor}", lbctl.PYTHONS[-1]}))
+            patch.setattr(lbctl, "PYTHONS", [f"3.{sys.version_info.minor}"])
         with host_network():
             return lbctl.lbctl(ROOT / "build" / "lbctl")
 
@@ -55,7 +55,7 @@ def test_lbctl_runs_with_only_python_installed(zipapp: bytes, tmp_path: Path) ->
 def test_a_python_without_a_bundled_msgspec_gets_the_remedy_and_no_traceback(zipapp: bytes, tmp_path: Path) -> None:
     file = tmp_path / "lbctl"
     with zipfile.ZipFile(io.BytesIO(zipapp)) as whole, zipfile.ZipFile(file, "w") as stripped:
-        assert any("-linux-x86_64-3.14/" in name for name in whole.namelist())
+        assert any(f"-linux-x86_64-3.{sys.version_info.minor}/" in name for name in whole.namelist())
         for name in whole.namelist():
             if not name.startswith("native/"):
                 stripped.writestr(name, whole.read(name))

@@ -59,6 +59,7 @@ def test_plan_predicts_rejected_values(text: str) -> None:
         "{controller: {tlsMinVersion: VersionTLS12}, prometheus: {speakerMetricsTLSSecret: tls, rbacProxy: {tag: v1}}}",
         "frr-k8s: {frrk8s: {frr: {acceptIncomingBGPConnections: true}}}",
         "speaker: {image: {tag: v0.14.9}, frr: {enabled: true, metricsPort: 7473}, tolerateMasters: false, labels: {a: b}}",
+        "controller: {image: {repository: metallb-py.example.org/metallb-py}}",
     ],
 )
 def test_plan_predicts_ignored_values(text: str) -> None:
@@ -140,11 +141,10 @@ async def test_the_printed_commands_upgrade_and_roll_back_a_release(tmp_path: Pa
 
         run(f"{plan} --accept frr-configuration")
 
-        # The plan reads Services and the peers' Secrets.
+        # The plan reads Services, and shows no password.
         run("kubectl create -n edge -f -", stdin=LOSES_TRAFFIC)
         output = run(f"{plan} --metallb-version 0.16.1", 1)
         assert "[shared-ip-selector]" in output
-        assert "[password-whitespace]" in output
         assert "sesame" not in output
 
         run("kubectl create clusterrole workloads --verb=list --resource=daemonsets,deployments")

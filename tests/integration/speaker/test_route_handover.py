@@ -10,6 +10,7 @@ from config.rules import MAINTENANCE
 from lab.waiting import until
 from metallb_py.kube.client import PatchKind
 from metallb_py.kube.resources import ENDPOINT_SLICES, NODES, SERVICE_BGP_STATUSES, resource_of
+from speaker.bgp.announcer import StartUp
 from speaker.decide.reason import Reason
 from tests.integration.lbctl.commands import lbctl
 from tests.integration.speaker.whole_speaker import a_speaker
@@ -130,9 +131,9 @@ async def test_end_of_rib_waits_for_a_delayed_route(site):
     async with a_speaker(site.cluster, "--node-name=a") as speaker:
         site.speakers["a"] = speaker
         await site.waits("a", Reason.WAITING_FOR_KUBE_PROXY)
-        assert not speaker.bgp.announcer._complete
+        assert speaker.bgp.announcer.start_up is not StartUp.COMPLETE
         site.proxy_ready = True
-        await until(lambda: speaker.bgp.announcer._complete)
+        await until(lambda: speaker.bgp.announcer.start_up is StartUp.COMPLETE)
 
 
 async def test_maintenance_names_a_kept_service_and_hands_it_over_after_the_drain(site, capsys):

@@ -50,7 +50,7 @@ def parser() -> argparse.ArgumentParser:
     comparing.add_argument("stories", nargs="*", help="only these, by their names in the baseline")
     comparing.add_argument("--record", action="store_true", help="make today's losses the baseline")
     for each in (showing, shrinking):
-        each.add_argument("story", help="a generated one, such as sequential/17 or overlapping/17/default, or a YAML file")
+        each.add_argument("story", help="a generated one, such as sequential/17 or overlapping/17/basic, or a YAML file")
     for each in (searching, showing, shrinking):
         each.add_argument("--nodes", type=int, choices=range(2, 6), default=0, help="give a seed's story this many nodes")
     for each in (searching, comparing):

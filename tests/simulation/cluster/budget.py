@@ -27,7 +27,7 @@ from tests.support.simulated_cluster.story import Story
 BASELINE: Final = Path(__file__).with_name("baseline.jsonl")
 STORED: Final = Path(__file__).with_name("stories")
 SEEDS: Final = range(8)
-INSTALLS: Final = ("default", "recommended")
+INSTALLS: Final = ("basic", "recommended")
 RUNS: Final = 3
 DEVIATIONS: Final = 3
 """The noise of a total is this many standard deviations."""
@@ -73,7 +73,8 @@ def stories() -> dict[str, Story]:
 
 def _with_short_shutdowns(told: Story) -> Story:
     """A long one would mostly measure how long the basic install waits for Kubernetes."""
-    events = (replace(event, halt_s=None) if isinstance(event, story.PowerOff) else event for event in told.events)
+    plain = {"halt_s": None, "embedded_s": 0, "killed": False}
+    events = (replace(event, **plain) if isinstance(event, story.PowerOff) else event for event in told.events)
     return replace(told, events=tuple(events))
 
 

@@ -51,7 +51,8 @@ def pass_to(stage, name: str) -> str:
     link = Link(2, FIRST.interface)
     everything = [(AddressRange(kind(0), kind(2**bits - 1)), link) for kind, bits in ((IPv4Address, 32), (IPv6Address, 128))]
     for node in nodes.values():
-        node.tunnel = End(tunnel_layout.Layout(4, macs[node.name], peers, everything), expires_at=math.inf)
+        mac = macs[node.name]
+        node.tunnel = End(tunnel_layout.Layout(peers[mac], mac, peers, everything), expires_at=math.inf)
     mac = macs[name]
     return f'jump lower-ttl ether daddr set {mac.hex(":")} fwd to "{DEVICE}"'
 
@@ -92,7 +93,7 @@ def record_own_client(stage):
 def turn_away(stage):
     node = stage.cluster.nodes["n1"]
     node.quirks.holds_speaker = True
-    node.speaker.kill()
+    node.speaker.process.kill()
     load(stage, "n1", f"{SYN} {pass_to(stage, 'n2')}")
 
 

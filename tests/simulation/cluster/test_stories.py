@@ -16,7 +16,7 @@ STORED = [name for name in STORIES if "/" not in name]
 EVERYDAY = {
     "announcing-node-pauses",
     "dead-node-with-the-default-hold-time",
-    "ingress-with-the-default-install",
+    "ingress-with-the-basic-install",
     "node-is-removed-and-added",
     "only-pod-moves-between-nodes",
     "partition-heals",

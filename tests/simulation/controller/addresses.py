@@ -55,9 +55,12 @@ class Silent:
 
 
 class Controller:
-    """One process."""
+    """One process. If it `remembers`, it keeps the ConfigMap of remembered IPs."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random, *, trouble: float, dies_at: int | None) -> None:
+    def __init__(
+        self, cluster: Cluster, rng: random.Random, *, trouble: float, dies_at: int | None, remembers: bool = False
+    ) -> None:
+        self.remembers = remembers
         self.process = Process(dies_at)
         self.wire = Wire(cluster, self.process, rng, trouble=trouble)
         self.stores = Stores()
@@ -100,6 +103,9 @@ class Controller:
             )
             for name, part in around:
                 group.create_task(part(), name=name)
+            if self.remembers:
+                group.create_task(self.reconciler.retention_store.run(), name="remembered-addresses")
+                await self.reconciler.retention_store.load()
             group.create_task(self.reconciler.run(), name="reconcile")
             group.create_task(self.reconciler.writer.run(), name="status-writer")
 

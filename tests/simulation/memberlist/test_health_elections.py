@@ -67,8 +67,6 @@ class History:
             case "one-way":
                 self.ring.link(one, other, loss=1.0)
             case "restart":
-                if self.reports[one] is not None:
-                    self.publish(other, stands_in_for=(one, replace(self.reports[one], stands_in_for=None)))
                 self.ring.leave(one)
                 self.ring.run(self.chance.choice([0, 0.3]))
                 self.ring.kill(one, Power.PROCESS_KILLED)
@@ -97,7 +95,7 @@ class History:
         view = self.view(name)
         reports = {node: report.decode(meta) for node, meta in view.items()}
         health = {} if self.reports[name] is None else report.cluster_health(view, reports)
-        world = a_world(" ".join(NAMES), *SERVICES, me=name, members=" ".join(health or view))
+        world = a_world(" ".join(NAMES), *SERVICES, me=name, members=" ".join(view))
         world = replace(world, cluster=replace(world.cluster, health=health))
         return tuple(decide(service, world).winner for service in SERVICES)
 
@@ -116,6 +114,5 @@ def test_each_side_elects_one_owner_and_a_healthy_one_if_all_take_part(seed: int
             if None in reports.values():
                 assert set(winners) <= set(side)
                 continue
-            held = {one.stands_in_for[0] for one in reports.values() if one.stands_in_for}
-            healthy = {name for name, one in reports.items() if not one.faults} - held
-            assert set(winners) <= (healthy or set(side)) | held
+            healthy = {name for name, one in reports.items() if not one.faults}
+            assert set(winners) <= (healthy or set(side))

@@ -33,8 +33,9 @@ def ips(decision: Decision) -> str:
 class Site:
     """A planner whose decisions are written at once. Each action returns the IPs of all Services, by name."""
 
-    def __init__(self):
-        self.planner, self.now = planner(config=a_config()), 0.0
+    def __init__(self, *, edit_s=0.0):
+        self.planner, self.now, self.edit_s = Planner(edit_s=edit_s), 0.0, edit_s
+        self.configure()
 
     def ips(self):
         return {key.partition("/")[2]: ips(one) for key, one in self.planner.decisions.items()}
@@ -55,14 +56,22 @@ class Site:
     def delete(self, name):
         return self._handle(services={f"default/{name}": None})
 
+    def wait(self, seconds):
+        """Let time pass. The planner runs only if it has asked to."""
+        self.now += seconds
+        due_at = self.planner.wake_at()
+        return self._handle() if due_at is not None and due_at <= self.now else self.ips()
+
     def restart(self, *edited, config=None):
         """`edited` Services change while no controller runs, and `config` replaces the configuration meanwhile."""
-        old, self.planner = self.planner, Planner()
+        old, self.planner = self.planner, Planner(edit_s=self.edit_s)
         keys = sorted({*old.retention.entries, *old.retention.last.entries})
         stored = {key: encoded(old.retention.to_store(key)) for key in keys}
         services = old.services | {service.key: service for service in edited}
         retention = {key: decoded(stored[key]) for key in stored}
-        return self._handle(services=services, config=config or old.config, quotas=old.quotas, retention=retention)
+        return self._handle(
+            services=services, config=config or old.config, quotas=old.quotas, nodes=old.nodes, retention=retention
+        )
 
     def _handle(self, **change):
         decisions = self.planner.handle(Change(**change, now=self.now))

@@ -64,7 +64,7 @@ _SCRIPTS = {
 def running(name: str, namespace: str, *, opens_tunnel: bool = True) -> Iterator[None]:
     """Start a firewall with its defaults. Afterwards its processes end, but its rules stay.
 
-    Without `opens_tunnel`, the commands are those of the manual of 0.14.0.
+    Without `opens_tunnel`, the manual's commands for the tunnel's port are left out.
     """
     page = (REPO_ROOT / "docs/networks/firewalls.md").read_text(encoding="utf-8")
     (manual,) = re.findall(rf"## {name}\n\n```sh\n(.*?)```", page, re.DOTALL)

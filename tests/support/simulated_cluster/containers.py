@@ -12,6 +12,7 @@ from controller import settings as controller_settings
 from speaker import settings as speaker_settings
 from speaker.edges import Edges
 from speaker.health.service_proxy.proxy_client import ProxyClient
+from speaker.processes.spawner import WITNESS_PORT
 from speaker.run import Speaker
 from tests.support.simulated_cluster import netfilter, sockets, tunnel
 from tests.support.simulated_cluster.api import ApiServer
@@ -55,6 +56,7 @@ class SpeakerContainer:
         place = sidecar.place
         self.pod = pod
         self.process = place.process
+        self.sidecar = sidecar
         self.terminated = False
         self.speaker: Speaker | None = None
         self._world = place.world
@@ -101,7 +103,7 @@ class SpeakerContainer:
             self.speaker = Speaker(settings, edges, SYSTEM)
             await self.speaker.serve(self._stop)
         finally:
-            self.kill()
+            self.process.kill()
 
     def _http_server(self, *_: object, not_ready: Callable[[], str], status: Callable[[], Any], **__: Any) -> SpeakerContainer:
         self._not_ready = not_ready
@@ -121,12 +123,31 @@ class SpeakerContainer:
     def is_ready(self) -> bool:
         return not self.process.closed and not self._not_ready()
 
+    def accepts(self, port: int) -> bool:
+        """Return whether one of the Pod's containers listens on a TCP port."""
+        if port == WITNESS_PORT:
+            has_booted_since = self.pod.sandbox_boot != self.pod.node.boots
+            return self.sidecar.has_sidecar() and not (has_booted_since or self.sidecar.is_stopping)
+        return not self.exited
+
     def terminate(self) -> None:
+        """Stop the Pod as its kubelet does."""
+        self.sidecar.has_socket = False
+        self.terminate_with_host()
+
+    def terminate_with_host(self) -> None:
+        """Send SIGTERM to both containers."""
+        self.sidecar.is_stopping = True
+        self.terminate_alone()
+
+    def terminate_alone(self) -> None:
         self.terminated = True
         self._world.note(self.process.name, "gets SIGTERM")
         self._stop.set()
 
     def kill(self) -> None:
+        """Kill both containers. `process.kill()` is a crash of the speaker alone."""
+        self.sidecar.is_stopping = True
         self.process.kill()
 
 

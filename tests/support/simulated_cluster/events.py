@@ -118,15 +118,15 @@ class Player:
     async def _kill_speaker(self, event: story.KillSpeaker) -> None:
         if speaker := self._running_speaker(event.node):
             speaker.pod.node.speaker_delay_s = event.seconds
-            speaker.kill()
+            speaker.process.kill()
 
     @_play.register
     async def _stop_speaker(self, event: story.StopSpeaker) -> None:
         if speaker := self._running_speaker(event.node):
             speaker.pod.node.speaker_delay_s = event.seconds
-            speaker.terminate()
+            speaker.terminate_alone()
             await self._world.until(lambda: speaker.exited, GRACE_S[SPEAKER])
-            speaker.kill()
+            speaker.process.kill()
 
     @_play.register
     async def _stall_speaker(self, event: story.StallSpeaker) -> None:
@@ -187,7 +187,7 @@ class Player:
     async def _power_off(self, event: story.PowerOff) -> None:
         node = self._nodes[event.node]
         if node.is_up:
-            node.kubelet.stop_with_host(event.embedded_s)
+            node.kubelet.stop_with_host(event.embedded_s, killed=event.killed)
             if self._cluster.stacked is not None:
                 self._cluster.stacked.shut_down(node)
             await asyncio.sleep(event.halt_s or HALT_S)

@@ -31,6 +31,9 @@ SHARED_UPLINK: Final = 0.35
 MODERATE: Final = 0.25
 """How often a lossy link loses only MODERATE_LOSS, for long enough to be noticed."""
 HARMLESS: Final = 0.25
+KILLED: Final = 0.25
+K3S_EXITS_S: Final = (0, 0, 3, 4.1, 9)
+"""An agent exits at once. The others were measured on a server."""
 HALTS_S: Final = (2, 10, 30, 90)
 """How long shutdowns take: at best, with the grace period of Traefik or of a Pod, and at systemd's timeout."""
 LONG_IMAGE_PULL_S: Final = 60
@@ -58,6 +61,8 @@ def generate(seed: int, nodes: int = 0, *, sequential: bool = False) -> Story:
     events = tuple(_perhaps_harmless(event, layout, site_chance) for event in events)
     shutdown_chance = random.Random(f"shutdown {seed}")
     events = tuple(_with_length_of_shutdown(event, shutdown_chance) for event in events)
+    k3s_chance = random.Random(f"k3s {seed}")
+    events = tuple(_on_k3s(event, k3s_chance, may_kill=not sequential) for event in events)  # The limits assume SIGTERM.
     reuse_chance = random.Random(f"reuse {seed}")
     events = tuple(_perhaps_reusing_ips(event, reuse_chance) for event in events)
     ingress_chance = random.Random(f"ingress {seed}")
@@ -73,6 +78,14 @@ def _with_length_of_shutdown(event: Event, chance: random.Random) -> Event:
     if isinstance(event, story.PowerOff):
         return replace(event, halt_s=chance.choice(HALTS_S))
     return event
+
+
+def _on_k3s(event: Event, chance: random.Random, *, may_kill: bool) -> Event:
+    if not isinstance(event, story.PowerOff):
+        return event
+    if may_kill and chance.random() < KILLED:
+        return replace(event, killed=True)
+    return replace(event, embedded_s=chance.choice(K3S_EXITS_S))
 
 
 def _perhaps_reusing_ips(event: Event, chance: random.Random) -> Event:
@@ -130,8 +143,8 @@ def name_of(generated: Story) -> str:
 
 
 def by_name(name: str, nodes: int = 0) -> Story | None:
-    """Return a story such as `sequential/17`, or `overlapping/17/default` with that install. `17` is `overlapping/17`."""
-    match = re.fullmatch(r"(?:(sequential|overlapping|links)/)?(\d+)(?:/(default|recommended))?", name)
+    """Return a story such as `sequential/17`, or `overlapping/17/basic` with that install. `17` is `overlapping/17`."""
+    match = re.fullmatch(r"(?:(sequential|overlapping|links)/)?(\d+)(?:/(basic|recommended))?", name)
     if match is None:
         return None
     kind, seed, install = match.groups()
@@ -141,7 +154,7 @@ def by_name(name: str, nodes: int = 0) -> Story | None:
         generated = generate(int(seed), nodes, sequential=kind == "sequential")
     if install is None:
         return generated
-    layout = replace(generated.layout, recommended=install != "default")
+    layout = replace(generated.layout, recommended=install != "basic")
     return replace(generated, layout=layout)
 
 

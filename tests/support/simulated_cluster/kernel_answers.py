@@ -28,6 +28,7 @@ class KernelAnswers:
         self._switch = switch
         self._node = node
         self._unclaimed = set(rules.elements[answer_rules.UNCLAIMED])
+        self.chains = tuple(rules.chains)
         self._ends_at = world.now + answer_rules.KIND.lease_s
         self._keys: dict[Network, set[int]] = {}
         for chain, hook in rules.hooks.items():
@@ -65,6 +66,13 @@ class AnswerTable:
         self._switch = switch
         self._node = node
         self._run_nft = run_nft
+
+    async def listing(self) -> str:
+        if self._node.quirks.nft_fails:
+            raise OSError("cannot run nft")
+        await self._run_nft()
+        table = self._node.kernel_answers
+        return f"table {answer_rules.KIND} {{ {' '.join(table.chains)} }}" if table else ""
 
     async def load(self, rules: Ruleset) -> None:
         node = self._node

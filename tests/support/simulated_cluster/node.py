@@ -58,6 +58,9 @@ class Quirks:
     takes_in_tc: bool = False
     """Whether a tc program takes the traces for Services before nftables, as an eBPF proxy does. Clients are not affected."""
     drops_new_flows: bool = False
+    has_sidecar: bool = True
+    rejected_ports: tuple[int, ...] = ()
+    """The TCP ports at which its firewall answers other nodes with a reset."""
     drops_pod_pings: bool = False
     """Whether NetworkPolicies drop other nodes' pings for its Pods."""
     conntrack_entries: int = 0

@@ -251,7 +251,9 @@ class PowerOff(Downtime, frozen=True, kw_only=True):
     halt_s: float | None = None
     """How long the host still answers: from 2 s, to 90 s if a unit ignores SIGTERM. The default is that of the player."""
     embedded_s: float = 0
-    """How long an embedded kube-proxy still answers, as on a k3s server: up to 2 s."""
+    """How long an embedded kube-proxy still answers, as on a k3s server: 3 to 9 s."""
+    killed: bool = False
+    """Whether all processes get SIGKILL instead, as from k3s-killall.sh. Only the kernel is left until the host halts."""
 
     disruption = Disruption.POWEROFF
 

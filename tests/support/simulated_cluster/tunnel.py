@@ -42,9 +42,11 @@ def addressee(switch: Switch, sender: Node, mac: bytes) -> Node | None:
     return switch.port_of(address)[0] if address else None
 
 
-def accepts(node: Node, mac: bytes, now: float) -> bool:
+def accepts(node: Node, sender: Node, mac: bytes, now: float) -> bool:
     end = node.tunnel
-    return end is not None and end.layout.mac == mac and now < end.expires_at and not node.quirks.blocks_tunnel
+    if end is None or FIRST.address(sender.name, end.layout.ip.version) not in end.layout.peers.values():
+        return False
+    return end.layout.mac == mac and now < end.expires_at and not node.quirks.blocks_tunnel
 
 
 class Device:
@@ -85,7 +87,8 @@ class Device:
         node = addressee(switch, sender, mac)
 
         def arrive(source: bytes) -> None:
-            if switch.passes(sender, node) and not switch.loses(sender, node, "tunnel") and accepts(node, mac, world.now):
+            has_arrived = switch.passes(sender, node) and not switch.loses(sender, node, "tunnel")
+            if has_arrived and accepts(node, sender, mac, world.now):
                 receive(node, source)
 
         if node is not None:

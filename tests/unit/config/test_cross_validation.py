@@ -98,6 +98,11 @@ def test_each_timer_follows_from_the_other(timers: dict[str, str], expected: tup
     assert (peer.hold_time_s, peer.keepalive_time_s) == expected
 
 
+def test_whitespace_around_a_password_is_dropped() -> None:
+    (peer,) = compiled(a_peer(password=" two words\n")).config.peers
+    assert peer.password == "two words"
+
+
 def test_a_password_is_not_shown_with_its_peer() -> None:
     (peer,) = compiled(a_peer(password="hunter2")).config.peers
     assert peer.password == "hunter2"

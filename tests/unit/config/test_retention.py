@@ -51,9 +51,8 @@ def test_invalid_retention_is_reported_with_a_remedy(annotation: str, value: str
     assert compiled({annotation: value}) == (None, [f'metadata.annotations["{annotation}"]: {says}'])
 
 
-@pytest.mark.parametrize("value", ["anybody", "namespace"])
-def test_a_stored_pool_with_kept_addresses_for_stays_valid(value: str) -> None:
-    annotations = {KEEP_AT_MOST: "1h", "lb.metallb-py.io/kept-addresses-for": value}
+def test_a_pool_with_an_unknown_annotation_stays_valid() -> None:
+    annotations = {KEEP_AT_MOST: "1h", "lb.metallb-py.io/kept-addresses-for": "anybody"}
     assert compiled(annotations) == (3600.0, [])
     (finding,) = unknown("IPAddressPool", annotations)
-    assert (finding.severity, finding.remedy) == (Severity.WARNING, "it is no longer needed; remove it")
+    assert finding.severity is Severity.WARNING

@@ -6,6 +6,7 @@ import pytest
 
 from config.cross_validation import ReferencePolicy, ValidationContext
 from config.gateway import FIELD, GATEWAY
+from config.rules import ALLOWED_COMMUNITIES
 from controller.webhooks.admission import (
     VALIDATORS,
     BadReviewError,
@@ -226,8 +227,56 @@ class TestProfiles:
         assert verdict.message.startswith("failed to delete BFDProfile fast, used by BGPPeer a, b")
         assert admit(None, a_peer("c", bfdProfile="other"), old=profile).allowed
 
-    def test_deleting_other_kinds_is_allowed(self) -> None:
-        assert admit(None, old=a_pool_document()).allowed
+
+def a_community(name: str, *aliases: str) -> dict[str, Any]:
+    return a_document("Community", name, communities=[{"name": alias, "value": "1:1"} for alias in aliases])
+
+
+def using(*communities: str, name: str = "ad", **spec: Any) -> dict[str, Any]:
+    return a_document("BGPAdvertisement", name, communities=list(communities), **spec)
+
+
+def with_metadata(document: dict[str, Any], **fields: Any) -> dict[str, Any]:
+    return document | {"metadata": document["metadata"] | fields}
+
+
+NAMES = a_community("names", "one", "two")
+
+
+class TestDeletions:
+    @pytest.mark.parametrize(
+        ("others", "allowed"),
+        [
+            pytest.param([], True, id="unused"),
+            pytest.param([using("two")], False, id="used"),
+            pytest.param([using("two", nodeSelectors=[{"matchLabels": {"a": "b"}}])], False, id="used on some nodes"),
+            pytest.param([using("one", "undefined")], False, id="used beside an undefined name"),
+            pytest.param([using("undefined")], True, id="another name is undefined"),
+            pytest.param([using("1:1")], True, id="used by number"),
+            pytest.param([using("one"), a_community("spare", "one")], True, id="defined twice"),
+            pytest.param([with_metadata(using(), annotations={ALLOWED_COMMUNITIES: "one"})], True, id="only allowed"),
+        ],
+    )
+    def test_deleting_a_community_is_reviewed_like_emptying_it(self, others: list[dict[str, Any]], *, allowed: bool) -> None:
+        assert admit(None, NAMES, *others, old=NAMES).allowed == allowed
+        assert admit(a_community("names"), NAMES, *others, old=NAMES).allowed == allowed
+
+    def test_the_rejection_names_each_user_once_and_the_field(self) -> None:
+        verdict = admit(None, NAMES, using("one", "two", name="b"), using("two", name="a"), using(name="c"), old=NAMES)
+        assert "Community names, used by BGPAdvertisement a, b (remove it from spec.communities or" in verdict.message
+
+    @pytest.mark.parametrize(
+        ("used", "user"), [(NAMES, using("one")), (a_document("BFDProfile", "fast"), a_peer(bfdProfile="fast"))]
+    )
+    def test_a_reference_blocks_no_clean_up(self, used: dict[str, Any], user: dict[str, Any]) -> None:
+        assert not admit(None, used, user, old=used).allowed
+        assert admit(None, used, user, old=user).allowed
+        assert admit(None, used, with_metadata(user, deletionTimestamp="2026-01-01T00:00:00Z"), old=used).allowed
+        assert admit(None, used, user, old=with_metadata(used, namespace="other"), namespace="other").allowed
+
+    def test_a_pool_that_an_advertisement_names_can_be_deleted(self) -> None:
+        pool = a_pool_document()
+        assert admit(None, pool, using(ipAddressPools=[pool["metadata"]["name"]]), old=pool).allowed
 
 
 class TestReviews:

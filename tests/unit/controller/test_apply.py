@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from config.model import PoolName, ServiceKey
-from config.rules import RESTRICTED_POOL
+from config.rules import NOTED_IPS, RESTRICTED_POOL
 from controller import observe
 from controller.apply import reference, replacement, status_patch
 from controller.decide.world import AssignedCondition, Recorded
@@ -311,7 +311,7 @@ class TestFailures:
                     "namespace": "default",
                     "uid": "u",
                     "resourceVersion": "2",
-                    "annotations": {observe.ALLOCATED_FROM_POOL: "default"},
+                    "annotations": {observe.ALLOCATED_FROM_POOL: "default", NOTED_IPS: "default/web 192.168.20.20"},
                 },
                 "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.1"},
                 "status": {

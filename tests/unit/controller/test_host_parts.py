@@ -169,7 +169,7 @@ def test_a_previous_ipv4_address_is_no_claim_to_a_host_part():
     rival = a_service("rival", wants="10.0.0.4 ::6", **REQUIRE)
     site = site_with(a_service(created=1, holds="fc01::5", **IPV6), rival)
     site.edit("rival", wanted_addresses=addresses("10.0.0.4 ::5"))
-    assert site.pools(lan=NEW) == {"web": "fc02::5", "rival": ""}
+    assert site.pools(lan=NEW) == {"web": "fc02::5", "rival": "10.0.0.4"}
 
 
 def test_a_host_part_that_was_retained_in_another_pool_does_not_displace_a_user():

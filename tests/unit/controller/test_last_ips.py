@@ -1,10 +1,13 @@
-"""A deleted Service's IP goes back to its name, and to others only on request or when the pool has no other."""
+"""An IP that a Service gives up goes back to its name, and to others only on request or when the pool has no other."""
+
+from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
-from controller.decide.last_ips import MAX_SERVICES
+from controller.decide.last_ips import MAX_ADDRESSES, MAX_SERVICES
 from controller.decide.world import FamilyPolicy
-from tests.support.builders import a_pool, a_service
+from tests.support.builders import a_pool, a_service, addresses
 from tests.support.controller.planners import Site
 
 
@@ -63,7 +66,7 @@ def test_services_that_shared_an_ip_both_get_it_back():
     site.delete("tcp")
     site.delete("udp")
     site.put(sharers[0])
-    assert site.planner.retention.last.of("default/udp")
+    assert site.planner.retention.last.of("default/udp").addresses
     assert site.put(sharers[1]) == {"b": "10.0.0.1", "tcp": "10.0.0.2", "udp": "10.0.0.2"}
 
 
@@ -92,7 +95,9 @@ def test_sharing_comes_before_the_ip_of_a_deleted_service():
     ("other", "lan", "expected"),
     [
         ({}, {}, "10.0.0.0"),
-        ({"pinned": True}, {}, "192.0.2.0"),
+        ({"pinned": True, "priority": 1}, {}, "10.0.0.0"),
+        ({"namespaces": ["default"]}, {}, "192.0.2.0"),
+        ({"namespaces": ["default"], "priority": 1}, {"namespaces": ["default"]}, "10.0.0.0"),
         ({}, {"auto_assign": False}, "192.0.2.0"),
         ({"auto_assign": False}, {"reserved": "10.0.0.0"}, "10.0.0.2"),
     ],
@@ -118,4 +123,70 @@ def test_short_lived_services_leave_a_bounded_number_of_entries(ranges, remember
         site.put(a_service(f"job-{number}"))
         site.delete(f"job-{number}")
     assert len(site.planner.retention.last.entries) == remembered
-    assert site.planner.retention.last.of(f"default/job-{MAX_SERVICES + 9}")
+    assert site.planner.retention.last.of(f"default/job-{MAX_SERVICES + 9}").addresses
+
+
+def become_cluster_ip_without_a_controller(site):
+    service = site.planner.services["default/a"]
+    site.restart(replace(service, load_balancer=False, recorded=structs.replace(service.recorded, addresses=())))
+
+
+def lose_the_pool_for_long(site):
+    site.configure(a_pool("lan", "10.0.0.1-10.0.0.7"), a_pool("other", "10.0.1.0/30"))
+    site.wait(30 * 86400)
+    site.pools(lan="10.0.0.0/29")
+
+
+GIVING_UP = {
+    "type": lambda site: site.edit("a", load_balancer=False),
+    "type, without a controller": become_cluster_ip_without_a_controller,
+    "class": lambda site: (site.edit("a", load_balancer=False), site.edit("a", load_balancer=True, load_balancer_class="x")),
+    "request": lambda site: site.edit("a", wanted_addresses=addresses("10.0.0.7")),
+    "two requests": lambda site: [site.edit("a", wanted_addresses=addresses(ip)) for ip in ("10.0.0.6", "10.0.0.7")],
+    "failed request": lambda site: (site.edit("a", wanted_pool="typo"), site.wait(30 * 86400)),
+    "failed request, deletion": lambda site: (site.edit("a", wanted_pool="typo"), site.delete("a")),
+    "family": lambda site: site.edit("a", cluster_ips=addresses("fd00::1")),
+    "pool": lose_the_pool_for_long,
+}
+
+
+@pytest.mark.parametrize("keep_for_s", [None, 60])
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("way", GIVING_UP)
+def test_every_ip_that_is_given_up_goes_to_others_last(way, restart, keep_for_s):
+    site = site_without(ranges="10.0.0.0/29", keep_for_s=keep_for_s)
+    GIVING_UP[way](site)
+    if restart:
+        site.restart()
+    assert site.put(a_service("other", namespace="x"))["other"] not in {"10.0.0.0", ""}
+
+
+@pytest.mark.parametrize("way", ["type", "type, without a controller", "failed request", "failed request, deletion", "family"])
+def test_every_ip_that_is_given_up_goes_back_first(way):
+    site = site_without(ranges="10.0.0.0/29")
+    GIVING_UP[way](site)
+    site.restart()
+    assert site.put(a_service("a"))["a"] == "10.0.0.0"
+
+
+def test_an_ip_is_spared_in_the_pass_that_releases_it():
+    site = site_without(ranges="10.0.0.0/29")
+    moved = replace(site.planner.services["default/a"], wanted_addresses=addresses("10.0.0.7"))
+    assert site.put(moved, a_service("other", namespace="x"))["other"] == "10.0.0.2"
+
+
+def test_the_second_family_goes_to_others_last_and_comes_back():
+    dual = {"cluster_ips": "10.96.0.1 fd00::1", "policy": FamilyPolicy.PREFER_DUAL}
+    site = site_without(ranges="10.0.0.0/29,fc00::/125", **dual)
+    site.edit("a", cluster_ips=addresses("10.96.0.1"))
+    site.wait(30 * 86400)
+    site.restart()
+    assert site.put(a_service("other", **dual))["other"] == "10.0.0.2 fc00::2"
+    assert site.edit("a", cluster_ips=addresses(dual["cluster_ips"]))["a"] == "10.0.0.0 fc00::"
+
+
+def test_a_service_that_keeps_moving_leaves_a_bounded_number_of_ips():
+    site = site_without(ranges="10.0.0.0/24")
+    for number in range(10, 30):
+        site.edit("a", wanted_addresses=addresses(f"10.0.0.{number}"))
+    assert len(site.planner.retention.last.of("default/a").addresses) == MAX_ADDRESSES

@@ -185,7 +185,8 @@ def test_service_outcome(row: Row) -> None:
     assert outcome(decide(planner, row.service())) == (row.expected, list(row.told))
 
 
-def test_outcome_is_independent_of_expired_history() -> None:
+def test_outcome_is_independent_of_expired_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("controller.decide.last_ips.MAX_SERVICES", 0)  # Last IPs do not expire by time.
     planner = Planner()
     planner.handle(Change(config=CONFIG))
     chance, version = random.Random(7), 1  # noqa: S311 - the same order every time

@@ -39,7 +39,7 @@ class TestAssigning:
     def test_a_new_service_gets_the_first_address_of_the_pool(self) -> None:
         decision = decided(a_service())
         assert (decision.outcome, decision.reason) == (Outcome.ASSIGNED, Reason.ASSIGNED)
-        assert decision.recorded == Recorded(addresses("10.0.0.0"), POOL.pools[next(iter(POOL.pools))].name)
+        assert decision.recorded == Recorded(addresses("10.0.0.0"), "default", noted_ips=addresses("10.0.0.0"))
         assert decision.events_after_write == (ServiceEvent("Normal", "IPAllocated", 'Assigned IP ["10.0.0.0"]'),)
 
     def test_refusal_names_the_current_user(self) -> None:
@@ -68,6 +68,13 @@ class TestAssigning:
             "default/b": "10.0.0.2",
             "default/late": "10.0.0.3",
         }
+
+    def test_only_our_services_without_any_ip_are_counted_for_the_alert(self) -> None:
+        fine = (a_service("half", cluster_ips=TWO_IPS, policy=FamilyPolicy.PREFER_DUAL), a_service("theirs", lb_class="other"))
+        made = planner(*fine)
+        assert made.count_without_ip() == 0
+        change(made, a_service("outside", wants="192.0.2.1"), a_service("misspelled", problem="no IP address"))
+        assert made.count_without_ip() == 2
 
     def test_requests_for_address_and_pool_are_honoured(self) -> None:
         config = a_config(a_pool("default", "10.0.0.0/30"), a_pool("other", "10.9.0.0/24"))
@@ -106,7 +113,9 @@ class TestKeeping:
         write = made.pending(ServiceKey("default/web"))
         assert write is not None
         verdict = AssignedCondition(True, "HoldsAddress", '10.0.0.2 from pool "default"')
-        assert write.after == Recorded(addresses("10.0.0.2"), write.before.pool, condition=verdict)
+        assert write.after == Recorded(
+            addresses("10.0.0.2"), write.before.pool, condition=verdict, noted_ips=addresses("10.0.0.2")
+        )
 
     def test_older_service_keeps_a_duplicate_ip(self) -> None:
         made = planner(
@@ -832,7 +841,10 @@ class TestAssignedCondition:
         write = made.pending(ServiceKey("default/web"))
         assert write is not None
         assert write.after == Recorded(
-            addresses("10.0.0.0"), write.before.pool, condition=AssignedCondition(True, "BadRequest", "unreadable")
+            addresses("10.0.0.0"),
+            write.before.pool,
+            condition=AssignedCondition(True, "BadRequest", "unreadable"),
+            noted_ips=addresses("10.0.0.0"),
         )
 
     def test_type_change_removes_the_condition(self) -> None:
@@ -1087,7 +1099,7 @@ class TestOverwrittenStatus:
         assert (ips(decision), decision.reverts) == ("10.0.0.3", False)
 
     def test_clearing_status_and_annotation_reallocates(self) -> None:
-        made = self.second_in_the_pool()
+        made = planner(a_service(holds="10.0.0.1", pool="default"))
         decision = change(made, self.overwritten(made, "", pool=None))["web"]
         assert (ips(decision), decision.reverts) == ("10.0.0.0", False)
 

@@ -41,6 +41,7 @@ def test_pool_removal_is_confirmed_after_a_delay(after: Config, *, arriving: boo
 def test_after_an_uninstall_pools_are_awaited_until_long_after_the_last_one_was_created() -> None:
     made = changes(a_config(A, B), Config())
     made.checked(0.0, installed=False)
+    made.tick(CONFIRM_S)
     assert made.wake_at() is None
     made.observe(a_config(B), 5 * ARRIVAL_S)
     made.tick(6 * ARRIVAL_S - 1)
@@ -56,8 +57,34 @@ def test_the_wait_does_not_end_while_the_last_pool_is_lost_to_an_uninstall() -> 
     assert made.doubt.awaits(A.name)
 
 
-def test_a_new_pool_in_a_running_installation_raises_no_doubt() -> None:
-    assert changes(a_config(B), a_config(A, B)).doubt == NO_DOUBT
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param([], [A], id="the first pool"),
+        pytest.param([B], [A, B], id="another pool"),
+        pytest.param([A], [replace(A, ranges=A.ranges + B.ranges)], id="another range"),
+        pytest.param([replace(A, auto_assign=False)], [A], id="autoAssign"),
+        pytest.param([replace(A, namespaces=frozenset())], [A], id="a restriction ends"),
+    ],
+)
+def test_more_changes_may_follow_new_ips_for_a_few_seconds(before, after) -> None:
+    made = changes(a_config(*before), a_config(*after))
+    assert (made.doubt, made.wake_at(), made.needs_check(0.0)) == (Doubt(changing=True), CONFIRM_S, False)
+    made.tick(CONFIRM_S)
+    assert (made.doubt, made.wake_at()) == (NO_DOUBT, None)
+
+
+def test_a_start_a_new_namespace_and_a_reservation_delay_nobody() -> None:
+    before = a_config(A, replace(B, namespaces=frozenset({"a"})))
+    after = a_config(replace(A, reserved=A.ranges), replace(B, namespaces=frozenset({"a", "b"})))
+    assert changes(before, after).doubt == NO_DOUBT
+
+
+def test_a_service_keeps_its_ip_for_as_long_as_pools_follow_a_removal() -> None:
+    made = changes(a_config(A), Config())
+    made.observe(a_config(B), 1.0)
+    made.checked(CONFIRM_S, installed=True)
+    assert made.doubt.awaits(A.name)
 
 
 @pytest.mark.parametrize(("after", "then"), [(a_config(B), "10.0.1.0"), (Config(), "")])

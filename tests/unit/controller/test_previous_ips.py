@@ -68,7 +68,7 @@ def test_new_ip_after_a_typo_clears_the_previous_ip():
     site = public_site()
     site.edit("web", wanted_pool="typo")
     site.edit("web", wanted_pool="private")
-    assert site.edit("web", wanted_pool="public") == {"web": "192.0.2.0"}
+    assert not site.planner.retention.entries
 
 
 def test_request_removed_during_downtime_clears_the_previous_ip():

@@ -250,6 +250,22 @@ async def test_inaccessible_parent_exposes_only_kept_paths(tmp_path: Path) -> No
     assert said == "codeclone\n"
 
 
+async def test_links_through_an_inaccessible_home_still_lead_to_kept_paths(tmp_path: Path) -> None:
+    """As with pyenv and uv: the environment's link leads to an alias in the home, and on through a relative link."""
+    real, home, venv = tmp_path / "opt/python", tmp_path / "home", tmp_path / "venv"
+    for folder in (real, home / "bin", home / "versions", venv):
+        folder.mkdir(parents=True)
+    (real / "python").write_text("code")
+    (home / "secret").write_text("psst")
+    (home / "versions/3").symlink_to(real)
+    (home / "bin/python").symlink_to("../versions/3/python")
+    (venv / "python").symlink_to(home / "bin/python")
+    home.chmod(0o700)
+    script = f"cat {venv}/python; ls {home}"
+    said = await printed(tmp_path, script, user=65534, capabilities=(), keep=(venv, venv / "python"))
+    assert said == "codebin\nversions\n"
+
+
 async def test_a_read_only_root_leaves_only_volumes_to_write_to(tmp_path: Path) -> None:
     (tmp_path / "volume").mkdir()
     mounts = [Mount(source=str(tmp_path / "volume"), target="/run/lab-test", read_only=False)]

@@ -131,7 +131,7 @@ CASES: dict[str, tuple[str, str, tuple[dict[str, Any], ...]]] = {
         ),
     ),
     "a cluster of one control plane, which its installer excludes": (
-        "LB034",
+        "LB065",
         "n1 has the label",
         (*READY, a_node("n1", **EXCLUDED), a_pod("controller", "n1"), a_pod("speaker", "n1"), a_service()),
     ),
@@ -195,7 +195,7 @@ CASES: dict[str, tuple[str, str, tuple[dict[str, Any], ...]]] = {
         ),
     ),
     "BGP: every node is excluded": (
-        "LB034",
+        "LB065",
         "has the label",
         (*BGP, a_peer(), a_node("n1", **EXCLUDED), endpoints(), a_service()),
     ),

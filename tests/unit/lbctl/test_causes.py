@@ -12,7 +12,7 @@ from config import bgp_sessions
 from lbctl.analysis.doctor.checks import run_checks
 from lbctl.commands import doctor, explain, members, status
 from lbctl.facts.api import parse_daemon
-from lbctl.facts.model import Facts
+from lbctl.facts.model import Event, Facts
 from tests.support.lbctl.clusters import ADDRESS, a_node, a_pod, an_object, announced
 from tests.support.lbctl.statuses import speaker
 from tests.unit.lbctl.faults import FAULTS, cluster_with, view
@@ -75,11 +75,19 @@ def with_third(*documents: Object, own: Object | None = None) -> Facts:
     return cluster_with(*documents, statuses=(*MAJORITY, *([own] if own else [])))
 
 
+def marked(facts: Facts, ago_s: int, node: str = "n3") -> Facts:
+    """The cluster some time after fast failover has marked a node's Pods."""
+    note = "2 of 3 speakers cannot reach this node. Marked not ready: default/web-1"
+    event = Event("2026-01-01T00:00:00Z", f"Node {node}", "Warning", "PodsMarkedNotReady", note)
+    return replace(facts, events=(event,), read_at=1767225600 + ago_s)
+
+
 UNREADY = pods(a_pod("speaker", "n3", ready=False))
 UNPLUGGED = {"eth0": ETH | {"carrier": False}, "wg0": ETH | {"subnets": ["198.51.100.0/24"]}}
 CAUSES: dict[str, tuple[str, str, Facts]] = {
     "a dead node": ("LB057", "n3 is NotReady: Kubelet stopped posting", with_third(*nodes(SILENT), *UNREADY)),
     "a node that has just died": ("LB057", "n3 answers neither", replace(with_third(), silent=frozenset({"n3"}))),
+    "a dead node that lbctl did not query": ("LB057", "2 of 3 speakers cannot reach", marked(with_third(), 5)),
     "a dead node behind the NAT of another": (
         "LB057",
         "n3 is NotReady",
@@ -174,6 +182,16 @@ def test_without_a_visible_cause_the_firewall_is_called_a_guess(facts: Facts, ca
     first, *guesses = explained(facts, capsys)
     assert (first["code"], {one["code"] for one in guesses}) == ("LB041", {"LB055"})
     assert all("guess" in one["remedy"] and "7946" in one["remedy"] for one in guesses)
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [marked(with_third(), 600), marked(with_third(), 5, "n2"), marked(with_third(own=alone()), 5)],
+    ids=["an earlier outage", "another node", "the speaker answers"],
+)
+def test_an_event_of_fast_failover_does_not_always_mean_a_dead_node(facts: Facts) -> None:
+    (result,) = (one for one in run_checks(facts) if one.claim == "speakers hear each other")
+    assert {one.code for one in result.findings} == {"LB055"}
 
 
 @pytest.mark.parametrize("silent", [frozenset(), frozenset({"n2"})], ids=["it answers lbctl", "it is too slow for lbctl"])

@@ -182,6 +182,18 @@ def test_a_deleted_services_ip_is_predicted_to_go_back_to_its_name_only() -> Non
     assert predicted == {"default/new": ("192.0.2.12",), "default/web": ("192.0.2.11",)}
 
 
+def test_a_recreated_private_service_is_predicted_to_wait_for_its_pool() -> None:
+    site = Site()
+    site.configure(builders.a_pool("private", "10.0.0.0/29", namespaces=["default"]))
+    site.put(builders.a_service())
+    site.delete("web")
+    plan = {"services": {}, "last_addresses": as_document(status_view.last(site.planner.retention, site.now))}
+    facts = a_cluster(a_pool(), statuses=({"component": "controller", "plan": plan},))
+    after = applied(facts, [a_service("new", ""), a_service("web", "")])
+    predicted = {effect.service: effect.after.addresses for effect in outcome(facts, after).effects}
+    assert predicted == {"default/new": ("192.0.2.10",), "default/web": ()}
+
+
 @pytest.mark.parametrize(
     ("wants_pool", "request_removed", "expected"), [(None, False, "192.0.2.15"), ("public", True, "198.51.100.0")]
 )

@@ -21,7 +21,7 @@ def test_members_and_doctor_follow_ignore_exclude_lb(flag: str, *, excluded: boo
 @pytest.mark.parametrize(
     "render", [partial(explain.render, service="web", namespace="default"), partial(doctor.render, before=False)]
 )
-def test_text_reports_the_exclusion_of_all_nodes_once_and_json_keeps_both_codes(render, capsys) -> None:
+def test_the_exclusion_of_all_nodes_is_reported_once(render, capsys) -> None:
     node = (a_node("n1", **{EXCLUDE_LABEL: ""}), a_pod("controller", "n1"), a_pod("speaker", "n1"))
     facts = a_cluster(a_pool(), an_advertisement(), endpoints(), a_service(), *node)
     assert render(facts, output="text") == 1
@@ -31,5 +31,5 @@ def test_text_reports_the_exclusion_of_all_nodes_once_and_json_keeps_both_codes(
     assert text.count("LB065:") == text.count("--ignore-exclude-lb") == 1
     assert render(facts, output="json") == 1
     data = capsys.readouterr().out
-    assert "LB034" in data
+    assert "LB034" not in data
     assert "LB065" in data

@@ -42,31 +42,22 @@ def node(kubelet="v1.34.1", labels=None, k3s_arguments=None):
 )
 def test_kube_proxy_is_missing_only_beside_a_cni_that_can_replace_it(document, pods, lacks_kube_proxy):
     for form in (document, NODES.from_mapping(document)):
-        assert judge([form], [(name, []) for name in pods]).lacks_kube_proxy == lacks_kube_proxy
+        assert judge([form], pods).lacks_kube_proxy == lacks_kube_proxy
 
 
 @pytest.mark.parametrize(
-    ("document", "tag", "others", "obstacle"),
-    [
-        (node(), "v1.18.3@sha256:0a1b", [], "Cilium 1.18"),
-        (node(), "v1.18.3", ["kube-proxy-b4n8c"], ""),
-        (node(), "v1.19.0", [], ""),
-        (node(), "latest", [], ""),
-        (node("v1.29.9"), "v1.19.0", [], "Kubernetes 1.30"),
-        (node(labels={"node.openshift.io/os_id": "rhcos"}), "v1.19.0", [], "OpenShift"),
-    ],
+    ("document", "obstacle"),
+    [(node(), ""), (node("v1.29.9"), "Kubernetes 1.30"), (node(labels={"node.openshift.io/os_id": "rhcos"}), "OpenShift")],
 )
-def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document, tag, others, obstacle):
-    pods = [("cilium-x7k2p", [f"mirror.example.org:5000/cilium:{tag}"]), *((name, []) for name in others)]
-    platform = judge([document], pods)
+def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document, obstacle):
+    platform = judge([document], ["cilium-x7k2p"])
     assert obstacle in platform.obstacle
     assert bool(platform.obstacle) == bool(obstacle)
-    assert platform.may_have_old_cilium == (tag != "v1.19.0")
 
 
 @pytest.mark.parametrize(
     ("tag", "others", "codes"),
-    [("v1.18.3", [], ["LB240"]), ("v1.19.0", [], ["LB241"]), ("v1.18.3", ["kube-proxy-b4n8c"], ["LB060"])],
+    [("v1.18.3", [], ["LB241"]), ("v1.19.0", [], ["LB241"]), ("v1.18.3", ["kube-proxy-b4n8c"], ["LB060"])],
 )
 def test_the_checks_before_an_install_share_the_judgement(tag, others, codes):
     spec = {"containers": [{"image": f"quay.io/cilium/cilium:{tag}"}]}

@@ -60,6 +60,12 @@ def test_an_announcement_from_outside_the_subnet_is_a_warning(documents: Any, wa
     assert verdict(cluster_with(*documents), capsys) == (0, [], warnings)
 
 
+def test_an_arp_reply_to_a_node_in_the_subnet_refutes_that_warning(capsys: Capture) -> None:
+    facts = cluster_with(state("n1", eth0=OTHER), state("n2", eth0=LAN))
+    assert verdict(facts, capsys) == (0, [], ["LB068"])
+    assert verdict(replace(facts, uncontested=frozenset({ADDRESS})), capsys) == (0, [], [])
+
+
 @pytest.mark.parametrize(
     ("claim", "expected"),
     [

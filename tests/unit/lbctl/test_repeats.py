@@ -6,10 +6,10 @@ import pytest
 
 from config.codes import CODES
 from lbctl.commands import doctor, status
-from lbctl.dashboard.page import Freshness, page
+from lbctl.dashboard.page import Reading, page
 from lbctl.dashboard.view import view
-from tests.support.lbctl.clusters import a_service, with_only
-from tests.support.lbctl.statuses import DOWN, bgp
+from tests.support.lbctl.clusters import a_cluster, a_pool, a_service, an_advertisement, announced, endpoints, with_only
+from tests.support.lbctl.statuses import DOWN, IDLE_CONTROLLER, bgp
 from tests.unit.lbctl.faults import FAULTS
 from tests.unit.lbctl.situations import FAULTY, routed
 
@@ -25,7 +25,7 @@ def sessions_down(*causes):
 def shown(request, capsys):
     def show(facts):
         if request.param == "dashboard":
-            return page(view(facts), Freshness("1", "now", 0)).partition("</section>")[0]
+            return page(Reading(view(facts), began_at=0), now=0).partition("</section>")[0]
         if request.param == "status":
             status.render(facts, "text")
         else:
@@ -44,6 +44,19 @@ def test_one_cause_on_three_nodes_is_said_once(shown):
 def test_another_cause_stays_apart(shown):
     text = shown(sessions_down("wrong AS", "host unreachable", "wrong AS"))
     assert (text.count("wrong AS"), text.count("host unreachable"), text.count(REMEDY)) == (1, 1, 1)
+
+
+def test_services_that_differ_only_in_their_ips_have_one_warning(shown):
+    documents = [a_pool("public", "198.18.0.0/24"), an_advertisement()]
+    reports = {}
+    for number in range(1, 13):
+        name = f"s{number}"
+        ip = f"198.18.0.{number}"
+        documents += [a_service(name, ip), endpoints(name), announced("n1", name)]
+        warnings = {"OUTSIDE_NETWORKS": f"{ip} may not be reachable: it is outside the nodes' subnets"}
+        reports[f"default/{name}"] = {"addresses": [ip], "pool": "public", "reason": "KEPT", "detail": "", "warnings": warnings}
+    text = shown(a_cluster(*documents, statuses=(IDLE_CONTROLLER | {"plan": {"services": reports}},)))
+    assert (text.count("may not be reachable"), text.count("It also affects")) == (1, 1)
 
 
 def test_a_full_pool_and_its_waiting_service_have_one_remedy(shown):

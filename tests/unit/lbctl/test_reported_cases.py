@@ -58,12 +58,12 @@ CASES: dict[int, Case] = {
     1154: Case("no IPAddressPool is configured (Create an IPAddressPool", "LB001", (endpoints(), a_service(address=""))),
     2274: Case(
         "every node is excluded from load balancing by a label. Remove the exclusion label",
-        "LB034",
+        "LB065",
         (*READY, a_node("n1", **EXCLUDED), a_pod("controller", "n1"), a_pod("speaker", "n1"), a_service()),
     ),
     2329: Case(
         "every node is excluded from load balancing by a label. Remove the exclusion label",
-        "LB034",
+        "LB065",
         (
             *READY,
             *(one for node in ("n1", "n2") for one in (a_node(node, **EXCLUDED), a_pod("speaker", node))),

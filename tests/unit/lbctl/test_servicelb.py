@@ -8,6 +8,7 @@ import pytest
 from lbctl.analysis.doctor.cluster import check_other_load_balancers
 from lbctl.facts.environment import parse_pod
 from lbctl.facts.model import Environment
+from metallb_py.kube import k3s
 from metallb_py.kube.resources import PODS
 from tests.support.lbctl.clusters import a_cluster, a_node, an_object
 
@@ -48,3 +49,17 @@ def test_an_idle_servicelb_stops_no_upgrade():
 def test_a_servicelb_with_pods_is_reported_once():
     pod = an_object("Pod", "svclb-web", "kube-system", spec={"containers": [{"image": "rancher/klipper-lb:v0.4"}]})
     assert verdicts('["server"]', pods=(parse_pod(PODS.raw().from_mapping(pod)),)) == ["fail LB062"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("server --disable traefik,servicelb", False),
+        ("server --disable my-servicelb", True),
+        ("server --disable servicelb --disable-cloud-controller", True),
+        ("", True),
+        ("agent", None),
+    ],
+)
+def test_only_a_server_without_any_service_controller_rules_out_an_owner_of_the_finalizer(arguments, expected):
+    assert k3s.may_own_finalizer(arguments.split()) is expected

@@ -115,6 +115,12 @@ def test_maintenance_counts_only_when_every_owner_has_a_count() -> None:
     assert steering.forwarded_to("n1", facts(n2=counted, n3={"forwarded": {IP: {"n1": None}}})) is None
 
 
+def test_maintenance_knows_the_nodes_that_cannot_forward() -> None:
+    reports = {"n1": {"forwarding_problem": ""}, "n2": {"forwarding_problem": "bypassed"}, "n3": None}
+    assert steering.not_forwarding(facts(**reports)) == ["n2", "n3"]
+    assert steering.not_forwarding(facts(n1={"forwarding_problem": "", "avoidance_problem": "no rules"})) == []
+
+
 def test_explain_says_where_an_ingress_controllers_connections_are_redirected() -> None:
     redirected = {"from": ["default/ingress"], "to": {"n3": ["shop/web"]}, "skipped": {}}
     report = {"avoided": {"n3": "does not respond"}, "redirected": redirected}

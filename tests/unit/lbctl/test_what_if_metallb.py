@@ -8,7 +8,7 @@ import pytest
 from config.networks import NETWORKS
 from lbctl.analysis.doctor.checks import installation_findings, run_checks
 from lbctl.commands.what_if import render_forecast
-from lbctl.dashboard.page import Freshness, page
+from lbctl.dashboard.page import Reading, page
 from lbctl.dashboard.view import view
 from lbctl.facts.api import STATES
 from tests.support.lbctl.clusters import an_object
@@ -111,7 +111,7 @@ def test_the_cni_limits_what_the_switch_promises(daemon_sets, external, behind_i
 
 @pytest.mark.parametrize(
     ("kubelet", "cilium", "switched"),
-    [("v1.34.1", "v1.19.0", "up to 5 s"), ("v1.34.1", "v1.18.2", "up to 56 s"), ("v1.29.4", "v1.19.0", "up to 56 s")],
+    [("v1.34.1", "v1.19.0", "up to 5 s"), ("v1.34.1", "v1.18.2", "up to 5 s"), ("v1.29.4", "v1.19.0", "up to 56 s")],
 )
 def test_no_gain_is_promised_where_the_plan_gives_the_basic_install(kubelet, cilium, switched):
     site = SiteBuilder()
@@ -121,6 +121,7 @@ def test_no_gain_is_promised_where_the_plan_gives_the_basic_install(kubelet, cil
     for node in site.find("Node"):
         node["status"]["nodeInfo"] = {"kubeletVersion": kubelet}
     assert outages(site, "svc/web") == ("up to 56 s", switched)
+    assert ("can hang" in site.forecast().caveat) == (switched == "up to 5 s")
 
 
 def test_the_switch_is_advised_only_where_it_gains_and_the_limit_applies_to_today(capsys):
@@ -142,7 +143,7 @@ def test_the_switch_is_advised_only_where_it_gains_and_the_limit_applies_to_toda
 def test_the_dashboard_shows_both_outages():
     site = small_site()
     site.use_metallb()
-    html = page(view(site.facts(), site.applications()), Freshness("1", "12:00:00", 0))
+    html = page(Reading(view(site.facts(), site.applications()), began_at=0), now=0)
     assert "up to 10 s with MetalLB<br>up to 1.5 s after a switch" in html
     assert "switching gains nothing" in html
 

@@ -1,4 +1,4 @@
-"""The member table at its edges: exact limits, exact times, and who is told at once. tools/mutants.py asks for these."""
+"""The member table at its edges: exact limits, exact times, and who is told at once."""
 
 from collections.abc import Callable
 from ipaddress import ip_network
@@ -441,9 +441,6 @@ def test_hold_only_extends_the_deadline_up_to_the_slow_limit() -> None:
     assert suspicion.deadline == 11.4
     suspicion.hold(1000.0)
     assert suspicion.deadline == 10.0 + SLOW_LIMIT_S == 15.0
-
-
-# What the mutants asked for last.
 
 
 def test_a_record_knows_the_profile_in_its_mark() -> None:

@@ -1,6 +1,6 @@
 """The safeguards against false positives, on member cores in virtual time."""
 
-from memberlist.effects import BePatient, Isolated, IsolationEnded, Joined, Left
+from memberlist.effects import BePatient, ExpectNoRestart, Isolated, IsolationEnded, Joined, Left
 from memberlist.messages import Dead, State
 from memberlist.profiles import configured
 from memberlist.safeguards import BACK_OFF_S, RESTART_LIMIT_S
@@ -26,6 +26,16 @@ def test_a_refused_connection_delays_the_death_until_the_restart_limit() -> None
     ring.run(RESTART_LIMIT_S + 1)
     (dead_at,) = ring["n1"].heard(Left, "n2")
     assert dead_at - killed_at >= RESTART_LIMIT_S
+
+
+def test_no_restart_is_awaited_for_a_suspect_if_the_application_expects_none() -> None:
+    ring = a_ring("subsecond")
+    ring.kill("n2", Power.PROCESS_KILLED)
+    ring.run(2)
+    for name in ("n2", "n3", "unknown"):
+        ring.give(ring["n1"], ExpectNoRestart(name))
+    assert ring["n1"].states()["n2"] is State.DEAD
+    assert ring["n1"].states()["n3"] is State.ALIVE
 
 
 def test_unconfirmed_death_is_doubted_and_refuted() -> None:

@@ -1,7 +1,5 @@
 """What the message decoder takes and what it refuses, field by field."""
 
-from contextlib import suppress
-
 import msgpack
 import pytest
 
@@ -87,9 +85,16 @@ def test_a_huge_announced_array_is_refused_before_memory_is_taken() -> None:
 @pytest.mark.parametrize("depth", [500, 1000, 1023, 5000])
 @pytest.mark.parametrize("layer", [b"\x91", b"\x81\x01"])
 def test_nesting_does_not_exhaust_the_stack(depth: int, layer: bytes) -> None:
-    for key in (b"\xa5SeqNo", b"\xa5Other", b""):
-        with suppress(DecodeError):
-            wire.decode(b"\x00\x81" + key + layer * depth + b"\x01")
+    nested = layer * depth + b"\x01"
+    for key in (b"\xa5SeqNo", b""):
+        with pytest.raises(DecodeError):
+            wire.decode(b"\x00\x81" + key + nested)
+    in_unknown_field = b"\x00\x81\xa5Other" + nested
+    if depth < 1024:  # The limit of msgpack.
+        assert wire.decode(in_unknown_field) == wire.decode(ping())
+    else:
+        with pytest.raises(DecodeError, match="not msgpack"):
+            wire.decode(in_unknown_field)
 
 
 def test_empty_input_is_rejected() -> None:

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from speaker.decide.health import Check, Fault
 from speaker.gossip.messages import (
     Findings,
     HostState,
@@ -16,7 +17,7 @@ from speaker.gossip.messages import (
 )
 from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.gossip_decoder import INFO_LENGTH_MAX, decode
-from speaker.health.reports.messages import LinkQuery
+from speaker.health.reports.messages import LinkQuery, ProbeFailed
 
 
 def tagged(kind, fields):
@@ -31,14 +32,18 @@ def tagged(kind, fields):
         (tagged("host-findings/v1", '"checker":"a","hosts":{"b":"silent"}'), Findings("a", {"b": HostState.SILENT})),
         (tagged("shutdown/v1", '"node":"a"'), ShutdownNotice("a")),
         (tagged("host-vote/v1", '"voter":"a","node":"b","host":"alive"'), Vote("a", "b", HostState.ALIVE)),
-        (tagged("workloads-query/v1", '"node":"a","services":["default/web"]'), SamplesQuery("a", ["default/web"])),
-        (tagged("workloads/v1", '"samples":{}'), SamplesAnswer({})),
+        (tagged("workloads-query/v2", '"node":"a","services":["default/web"]'), SamplesQuery("a", ["default/web"])),
+        (tagged("workloads/v2", '"samples":{}'), SamplesAnswer({})),
         (tagged("connections-query/v1", '"node":"a","addresses":["192.0.2.1"]'), RingQuery("a", ("192.0.2.1",))),
         (tagged("connections/v1", '"node":"a","connections":{},"buckets":{}'), RingAnswer("a", {}, {})),
         (b'["a",{"type":"link-query/v1","window_s":5,"loses_pings":false}]', ("a", LinkQuery(5, loses_pings=False))),
+        (
+            b'["a",{"type":"probe-failed/v1","fault":["NotForwarding","","",false],"until_passed":true}]',
+            ("a", ProbeFailed(Fault(Check.NOT_FORWARDING))),
+        ),
     ],
 )
-def test_each_kind_of_message_of_0_14_is_read(payload, message):
+def test_each_kind_of_message_of_the_previous_release_is_read(payload, message):
     assert decode(payload) == message
 
 
@@ -53,7 +58,7 @@ def test_each_kind_of_message_of_0_14_is_read(payload, message):
         b'["a",{"type":"of-a-later-release/v1"}]',
         tagged("v2", '"node":"a","macs":[]'),
         tagged("v1", '"node":7,"macs":[]'),
-        tagged("workloads/v1", '"node":"a"'),
+        tagged("workloads/v2", '"node":"a"'),
         tagged("connections/v1", '"node":"a","connections":{},"buckets":{},"absent":{"b":{"web":"0"}}'),
         pytest.param(tagged("v1", f'"node":"a","macs":[],"lost":["{"b" * INFO_LENGTH_MAX}"]'), id="too long"),
     ],

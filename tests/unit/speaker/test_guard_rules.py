@@ -33,7 +33,7 @@ def with_peer(**peer):
 )
 def test_packets_are_dropped_only_on_uplinks(config, second, is_uplink):
     rules = guard_rules.render(config, [FIRST, second], [OWN], [MAC])
-    drops = [rule for rule in rules.chains["transit4"] if rule.endswith("drop")]
+    drops = [rule for rule in rules.chains["transit4"] if rule.endswith("goto closed")]
     assert set(re.findall(r"eth\d", " ".join(drops))) == ({"eth0", "eth1"} if is_uplink else {"eth0"})
 
 

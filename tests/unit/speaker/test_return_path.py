@@ -75,7 +75,7 @@ def test_requests_skip_the_reply_table():
 def test_nftables_sets_the_mark_that_routing_looks_for():
     (path,) = paths(world("192.0.2.1"))
     *_, lookup = rules.routing(path, HOST)
-    assert f"| {lookup.mark:#x} accept" in rules.marking([path], HOST).chains["from-node"][0]
+    assert f"| {lookup.mark:#x} accept" in rules.marking([path], HOST).chains["from-node"][1]
     assert not rules.marking([], HOST).chains
 
 
@@ -103,7 +103,7 @@ def test_a_transparent_proxy_keeps_its_table_under_a_mark_that_its_own_rule_igno
     host = replace(HOST, filtered=frozenset([path]), proxies=(proxy,))
     *_, alias = rules.routing(path, host)
     assert (alias.target, alias.incoming, proxy.matches(alias.mark)) == (2004, "eth1", False)
-    assert f"| {alias.mark:#x} accept" in rules.marking([path], host).chains["after-filters"][0]
+    assert f"| {alias.mark:#x} accept" in rules.marking([path], host).chains["after-filters"][1]
 
 
 def test_without_a_default_route_icmp_errors_use_the_path_as_a_last_resort():

@@ -74,11 +74,11 @@ GRACEFUL = router("one", 1, graceful_restart=True)
     ("health", "peer", "expected"),
     [
         (NodeHealth(), GRACEFUL, Obstacle.NO_ROUTES),
-        (NodeHealth(restart=Restart(Stopping.REPLACED)), GRACEFUL, None),
+        (NodeHealth(restart=Restart(bgp=BgpRestart.INTERRUPTED)), GRACEFUL, None),
         (NodeHealth(restart=Restart(bgp=BgpRestart.OPENING)), GRACEFUL, None),
-        (NodeHealth(restart=Restart(Stopping.REPLACED)), ONE, Obstacle.NO_ROUTES),
+        (NodeHealth(restart=Restart(bgp=BgpRestart.INTERRUPTED)), ONE, Obstacle.NO_ROUTES),
         (
-            NodeHealth(restart=Restart(Stopping.REPLACED)),
+            NodeHealth(restart=Restart(bgp=BgpRestart.INTERRUPTED)),
             router("one", 1, graceful_restart=True, node_selectors=(labelled(rack="2"),)),
             Obstacle.NO_ROUTES,
         ),

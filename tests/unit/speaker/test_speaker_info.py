@@ -94,7 +94,9 @@ def test_one_sided_loss_signals_partition() -> None:
     missed = encode(B, [MAC], announcing=True, lost=[A, ME])
     assert infos.learn(decode(missed))
     assert not infos.learn(decode(missed)), "once"
+    before = infos.healed_partitions
     assert not infos.learn(decode(encode(B, [MAC], announcing=True, lost=[A])))
+    assert infos.healed_partitions == before + 1, "only now is it certain that this node can send"
     assert infos.learn(decode(missed)), "it happened again"
 
 

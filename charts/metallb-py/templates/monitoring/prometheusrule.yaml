@@ -7,7 +7,6 @@
       "MetalLBStaleConfig" $values.staleConfig
       "MetalLBConfigNotLoaded" $values.configNotLoaded
       "MetalLBAddressPoolExhausted" $values.addressPoolExhausted
-      "MetalLBAddressPoolUsage75Percent" $values.addressPoolUsage
       "MetalLBBGPSessionDown" $values.bgpSessionDown }}
 {{- /* These would fire for ever without the component that they watch. */}}
 {{- $allocates := and .Values.controller.enabled (ne .Values.controller.webhookMode "onlywebhook") }}
@@ -16,15 +15,17 @@
 {{- range $rule := (first $shipped.spec.groups).rules }}
   {{- $_ := set $rule "expr" (replace `"metallb-system"` (quote $.Release.Namespace) $rule.expr) }}
   {{- $settings := get $settingsByAlert $rule.alert | default $values.otherAlerts }}
-  {{- if or (not $settings.enabled) (get $withoutSubject $rule.alert) }}
-  {{- else if eq $rule.alert "MetalLBAddressPoolUsage75Percent" }}
-    {{- /* The pattern for every configured threshold. */}}
-    {{- range $settings.thresholds }}
-      {{- $copy := toYaml $rule | replace "75" (toString .percent) | fromYaml }}
-      {{- $rules = append $rules (dict "rule" $copy "labels" (list .labels) "excludePools" $settings.excludePools) }}
-    {{- end }}
-  {{- else if not (hasPrefix "MetalLBAddressPoolUsage" $rule.alert) }}
+  {{- if and $settings.enabled (not (get $withoutSubject $rule.alert)) }}
     {{- $rules = append $rules (dict "rule" $rule "labels" (list $rule.labels $settings.labels) "excludePools" $settings.excludePools) }}
+  {{- end }}
+{{- end }}
+{{- /* A pool that fills up hurts nobody yet, so these alerts are only for those who set one of their values. */}}
+{{- $usage := $values.addressPoolUsage }}
+{{- if kindIs "invalid" $usage.enabled | ternary (or $usage.thresholds $usage.excludePools) $usage.enabled }}
+  {{- $asMetalLB := list (dict "percent" 75 "labels" (dict "severity" "warning")) (dict "percent" 85 "labels" (dict "severity" "warning")) (dict "percent" 95 "labels" (dict "severity" "critical")) }}
+  {{- range $usage.thresholds | default $asMetalLB }}
+    {{- $rule := include "metallb-py.usageAlert" .percent | fromYaml }}
+    {{- $rules = append $rules (dict "rule" $rule "labels" (list .labels) "excludePools" $usage.excludePools) }}
   {{- end }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
@@ -49,4 +50,16 @@ spec:
       {{- omit .rule "alert" "expr" "labels" | toYaml | nindent 6 }}
     {{- end }}
     {{- with $values.extraAlerts }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- end }}
+
+{{- define "metallb-py.usageAlert" -}}
+alert: MetalLBAddressPoolUsage{{ . }}Percent
+expr: >-
+  100 * max by (namespace, pool) (metallb_allocator_ipv4_addresses_in_use_total)
+  / max by (namespace, pool) (metallb_allocator_ipv4_addresses_total) > {{ . }}
+  or 100 * max by (namespace, pool) (metallb_allocator_ipv6_addresses_in_use_total)
+  / max by (namespace, pool) (metallb_allocator_ipv6_addresses_total) > {{ . }}
+annotations:
+  summary: "more than {{ . }} % of an IP family of pool {{`{{ $labels.pool }}`}} is in use"
+  description: "Pool {{`{{ $labels.pool }}`}} is more than {{ . }} % full in an IP family. Add addresses before it runs out."
 {{- end }}

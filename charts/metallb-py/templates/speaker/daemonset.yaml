@@ -94,12 +94,7 @@ spec:
         - {name: METALLB_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: METALLB_HOST, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         {{- if $memberlist.enabled }}
-        - name: METALLB_ML_BIND_ADDR
-          {{- with $memberlist.mlBindAddrOverride }}
-          value: {{ quote . }}
-          {{- else }}
-          valueFrom: {fieldRef: {fieldPath: status.podIP}}
-          {{- end }}
+        {{- include "metallb-py.bindAddress" $memberlist | nindent 8 }}
         - name: METALLB_ML_LABELS
           {{- if .Names.metallb }}
           value: app.kubernetes.io/name={{ .Names.app }},app.kubernetes.io/component=speaker
@@ -159,6 +154,12 @@ spec:
       - name: bgp
         {{- include "metallb-py.image" .Images.speaker | nindent 8 }}
         args: [bgp, /run/bgp/exabgp, /run/bgp/starter.sock]
+        lifecycle:  # Only the kubelet runs this. So the speaker does not take the end of its Pod for a shutdown of the host.
+          preStop: {exec: {command: [python3, -IS, -c, "import os; os.unlink('/run/bgp/starter.sock')"]}}
+        {{- if $memberlist.enabled }}
+        env:
+        {{- include "metallb-py.bindAddress" $memberlist | nindent 8 }}
+        {{- end }}
         resources: {{- include "metallb-py.bgpResources" . | nindent 10 }}
         securityContext:
           runAsNonRoot: true

@@ -74,6 +74,7 @@ def measure(bed: Testbed, product: str, name: str, proxy_mode: str) -> list[Resu
     targets = [target for target in scenario.targets if target in bed.ips]
     moved_s: dict[str, float] = {}
     bed.role = scenario.role
+    bed.named_victim = scenario.victim
     bed.wait_calm(unrestarted=name == "killed")
     with (
         bed.traffic(targets, clean_s=STEADY_S, timeout_s=scenario.timeout_s) as traffic,

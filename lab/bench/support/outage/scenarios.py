@@ -12,7 +12,7 @@ from typing import Final
 
 from lab.cluster.handle import SYSTEM
 from lab.cluster.stacked import Role
-from lab.harness import events
+from lab.harness import events, k3s_events
 from lab.harness.testbed import DNS, NGINX, TIMEOUT_S, TWO_TIERS, Testbed
 from lab.network.topology import CONTROL_PLANE
 from lab.waiting import wait_for
@@ -27,6 +27,8 @@ PRODUCTS: Final = {
     "metallb-frr": "MetalLB, FRR mode",
     "metallb-defaults": "MetalLB, default hold time",
 }
+K3S: Final = "k3s"
+"""The layout with real k3s."""
 LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "standard": {},
     "stacked": {"stacked": True},
@@ -34,6 +36,7 @@ LAYOUTS: Final[dict[str, dict[str, int]]] = {
     "one-server": {"one_server": True},
     "one-server-one-agent": {"one_server": True, "nodes": 2},
     "routed": {},
+    K3S: {"k3s": True},
 }
 """The options for lab.cluster.with_containers.up(). The layout `routed` gets the testbed of routed.py."""
 EACH_NODE: Final = ("l2-cluster", "l2-elsewhere", "l2-third")
@@ -52,10 +55,11 @@ SHUTDOWN_S: Final = 10
 OFF_S: Final = 15
 PROXY_LATE_S: Final = 8
 """With kubeadm, kube-proxy is a Pod, so other Pods start before it has rules."""
-K3S_EXITS_S: Final = 2
 SERVER_OFF_S: Final = 150
 """By then the API server's clients have reached their longest backoff."""
 AFTER_RETURN_S: Final = 180
+K3S_SHUTDOWNS_S: Final = (15, 40)
+K3S_AGENT: Final = "n2"
 
 
 @contextmanager
@@ -106,7 +110,7 @@ def _node_reboot(bed: Testbed) -> None:
 
 
 def _server_reboot(bed: Testbed) -> None:
-    shutdown = events.power_off(bed.cluster, bed.victim, halt_s=SHUTDOWN_S, embedded_s=K3S_EXITS_S)
+    shutdown = events.power_off(bed.cluster, bed.victim, halt_s=SHUTDOWN_S, embedded_s=events.K3S_EXITS_S)
     with bed.cluster.hosts[bed.victim].own_uptime(), shutdown:
         time.sleep(OFF_S)
 
@@ -114,6 +118,19 @@ def _server_reboot(bed: Testbed) -> None:
 def _server_power_cut(bed: Testbed) -> None:
     with bed.cluster.hosts[bed.victim].own_uptime(), bed.power_cut():
         time.sleep(SERVER_OFF_S)
+
+
+def _k3s_reboot(shutdown_s: float, bed: Testbed) -> None:
+    with k3s_events.reboot(bed.cluster, bed.victim, shutdown_s=shutdown_s):
+        time.sleep(OFF_S)
+
+
+def _k3s_kill_all(bed: Testbed) -> events.Lasting:
+    return k3s_events.kill_all(bed.cluster, bed.victim)
+
+
+def _k3s_restart(bed: Testbed) -> None:
+    k3s_events.restart(bed.cluster, bed.victim)
 
 
 def _speaker_killed(bed: Testbed) -> None:
@@ -154,6 +171,8 @@ class Scenario:
     """The victim's role behind an ingress controller. The run then lasts until Traefik has dropped the victim's Pod."""
     asks_what_if: bool = False
     """The results record what `lbctl what-if` has predicted."""
+    victim: str = ""
+    """The node that fails, if not the one that the testbed chooses."""
 
 
 def _reboot(seconds: int) -> Scenario:
@@ -186,6 +205,10 @@ _one_server: Final = partial(
     asks_what_if=True,
 )
 _one_agent: Final = partial(_one_server, layout="one-server-one-agent")
+_k3s_passing: Final = partial(
+    Scenario, targets=("l2-local", "l2-cluster", "ingress", TWO_TIERS), watch_s=45, limit_s=240, layout=K3S
+)
+_k3s_lasting: Final = partial(_k3s_passing, lasting=True, watch_s=20, limit_s=90)
 _routed: Final = partial(
     Scenario,
     targets=ROUTED,
@@ -236,6 +259,16 @@ SCENARIOS: Final = {
     "server-power": _one_server(f"the only server has no power for {SERVER_OFF_S} s", _server_power_cut),
     "server-reboot-one-agent": _one_agent("one agent: the only server reboots", _server_reboot),
     "server-power-one-agent": _one_agent(f"one agent: the only server has no power for {SERVER_OFF_S} s", _server_power_cut),
+    **{
+        f"k3s-server-reboot-{s}": _k3s_passing(f"k3s: the server shuts down for {s} s and boots", partial(_k3s_reboot, s))
+        for s in K3S_SHUTDOWNS_S
+    },
+    "k3s-server-killall": _k3s_lasting("k3s: k3s-killall.sh on the server", _k3s_kill_all),
+    "k3s-agent-killall": _k3s_lasting("k3s: k3s-killall.sh on an agent", _k3s_kill_all, victim=K3S_AGENT),
+    "k3s-server-power": _k3s_lasting("k3s: the server loses power", Testbed.power_cut),
+    "k3s-agent-power": _k3s_lasting("k3s: an agent loses power", Testbed.power_cut, victim=K3S_AGENT),
+    "k3s-server-restart": _k3s_passing("k3s: the server's service restarts", _k3s_restart, watch_s=20),
+    "k3s-agent-restart": _k3s_passing("k3s: an agent's service restarts", _k3s_restart, watch_s=20, victim=K3S_AGENT),
     "killed": Scenario("a speaker is killed and restarts", _speaker_killed),
     **{f"silence-{s}": Scenario(f"a node is silent for {s} s", partial(_interruption, s)) for s in SILENCES_S},
     "flap": Scenario(f"a node loses carrier for {FLAP_S} s", partial(_interruption, FLAP_S, keeps_carrier=False)),

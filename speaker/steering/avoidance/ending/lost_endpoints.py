@@ -74,6 +74,8 @@ class LostEndpoints:
     def __init__(self, caches: Caches) -> None:
         self.former_nodes: AbstractSet[NodeName] = frozenset()
         """The former nodes that have an endpoint."""
+        self.old_ips: AbstractSet[str] = frozenset()
+        """The IPs of those endpoints."""
         # With slices_of(), these two make it the Caches that the planners see.
         self.cached_service = caches.cached_service
         self.services_with_slices = caches.services_with_slices
@@ -81,7 +83,7 @@ class LostEndpoints:
         self._absences = Absences()
         self._lost: dict[ServiceKey, dict[str, _Lost]] = {}
         """Each Service's remembered endpoints, by their IP."""
-        self._former_nodes_of: dict[ServiceKey, set[NodeName]] = {}
+        self._former_nodes_of: dict[ServiceKey, dict[str, NodeName]] = {}
 
     @property
     def is_empty(self) -> bool:
@@ -120,12 +122,14 @@ class LostEndpoints:
             if had_former_nodes or key in self._former_nodes_of:
                 different.add(key)
         if to_check:
-            self.former_nodes = frozenset().union(*self._former_nodes_of.values())
+            self.former_nodes = {node for by_ip in self._former_nodes_of.values() for node in by_ip.values()}
+            self.old_ips = frozenset().union(*self._former_nodes_of.values())
         return different
 
     def reset(self) -> None:
         """Forget all endpoints."""
         self.former_nodes = frozenset()
+        self.old_ips = frozenset()
         self._absences = Absences()
         self._lost = {}
         self._former_nodes_of = {}
@@ -150,7 +154,7 @@ class LostEndpoints:
                 continue
             self._lost.setdefault(key, {})[ip] = entry if endpoint is None else entry._replace(endpoint=endpoint)
             if has_stopped:
-                self._former_nodes_of.setdefault(key, set()).add(shown_on)
+                self._former_nodes_of.setdefault(key, {})[ip] = shown_on
 
     def _has_new_owner(self, entry: _Lost, listed: Endpoint) -> bool:
         """Return whether a Pod of the same Service has a remembered IP now: on another node, or since the node's return."""

@@ -44,18 +44,15 @@ class OldIpPings:
         self._changed = changed
         self._bridges = bridges
         self._redirected: Mapping[IPAddress, NodeName] = {}
-        self._former_node_of: dict[IPAddress, NodeName] = {}
         self._wake = asyncio.Event()
         self._has_warned = False
 
-    def follow(self, redirected: Mapping[IPAddress, NodeName], former_nodes: AbstractSet[NodeName]) -> None:
-        """Set the IPs to ping, each with its former node. What is known of an IP lasts as long as that node."""
+    def follow(self, redirected: Mapping[IPAddress, NodeName], old_ips: AbstractSet[str]) -> None:
+        """Set the IPs to ping, each with its former node. What is known of an IP lasts while it is one of `old_ips`."""
         self._redirected = redirected
-        known = self._former_node_of | dict(redirected)
-        self._former_node_of = {ip: node for ip, node in known.items() if node in former_nodes}
-        self.abandoned.intersection_update(self._former_node_of)
-        if not self.in_use <= self._former_node_of.keys():
-            self.in_use = frozenset(self.in_use & self._former_node_of.keys())
+        if outdated := {ip for ip in (*self.in_use, *self.abandoned) if str(ip) not in old_ips}:
+            self.abandoned -= outdated
+            self.in_use -= outdated
         if redirected:
             self._wake.set()
 

@@ -46,7 +46,6 @@ class FlowCleaner:
         self._now = asyncio.get_running_loop().time
         self._due_since: dict[PodFlows, float] = {}
         self._reused_ips: AbstractSet[IPAddress] = frozenset()
-        kernel.on_redirects_loaded.append(self._wake_if_needed)
 
     def follow(self, redirects: PodRedirects, reused_ips: AbstractSet[IPAddress] = frozenset()) -> None:
         """Record the current redirects of Pod IPs, to delete their flows when they end.
@@ -55,9 +54,10 @@ class FlowCleaner:
         """
         self._flows.follow(redirects)
         self._reused_ips = reused_ips
-        self._wake_if_needed()
+        self.wake_if_needed()
 
-    def _wake_if_needed(self) -> None:
+    def wake_if_needed(self) -> None:
+        """Look for flows to delete. Call it also when other redirects have been loaded."""
         if not self._has_inherited or not self._flows.is_empty:
             self.job.wake.set()
 

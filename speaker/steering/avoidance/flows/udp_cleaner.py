@@ -32,14 +32,14 @@ class UdpCleaner:
         self._conntrack = environment.host.conntrack
         self._now = asyncio.get_running_loop().time
         self._flows = StaleUdpFlows(observer)
-        observer.listeners.append(self._services_changed)
-        kernel.on_redirects_loaded.append(self._follow_rules)
 
-    def _services_changed(self, services: Collection[ServiceKey]) -> None:
+    def services_changed(self, services: Collection[ServiceKey]) -> None:
+        """Check the remembered backends of these Services again."""
         self._flows.changed(services)
         self._wake_if_needed()
 
-    def _follow_rules(self) -> None:
+    def rules_loaded(self) -> None:
+        """Remember the UDP backends of the redirects that are now in the kernel."""
         self._flows.follow(self._kernel.redirects_loaded, self._now())
         self._wake_if_needed()
 

@@ -14,12 +14,14 @@ from metallb_py.kube.objects import EndpointSlice
 from speaker.lost_pods import workload_of
 from speaker.steering.avoidance.ending.lost_endpoints import is_former
 from speaker.steering.avoidance.endpoint_slices import ServiceEndpoint, is_ip, service_endpoints
+from speaker.steering.avoidance.replaceable.workload_samples import Sample, Samples
 
 
 class EndpointIndex:
     """The endpoints in each Service's EndpointSlices. IPs are text, as in the slices, and a Pod is its namespace and name."""
 
-    def __init__(self, slices: Mapping[ServiceKey, Sequence[EndpointSlice]]) -> None:
+    def __init__(self, slices: Mapping[ServiceKey, Sequence[EndpointSlice]], samples: Samples) -> None:
+        self._samples = samples
         self._by_service: dict[ServiceKey, list[ServiceEndpoint]] = defaultdict(list)
         self._by_pod: dict[tuple[str, str], list[ServiceEndpoint]] = defaultdict(list)
         self.by_ip: dict[str, list[ServiceEndpoint]] = defaultdict(list)
@@ -52,10 +54,10 @@ class EndpointIndex:
                 services[port].add(endpoint.service)
         return {port: services[port] for port in sorted(services)}
 
-    def workload_of(self, ip: str) -> str:
-        """Return the workload of the Pod with an IP: web-6d4f8 for the Pod web-6d4f8-x7k2p."""
+    def workload_of(self, ip: str) -> tuple[str, Sample]:
+        """Return what the Pod with an IP shares only with Pods of the same version: its name's beginning, and its sample."""
         _, name = self.by_ip[ip][0].pod
-        return workload_of(name)
+        return workload_of(name), self._samples.find_in_any(sorted(self.services_with(ip)), name)
 
     def ready_pods(self, key: ServiceKey, port: int, unusable: AbstractSet[NodeName]) -> set[tuple[str, str | None]]:
         """Return the IP and the node of each ready Pod that serves a port for a Service, except on the `unusable` nodes."""

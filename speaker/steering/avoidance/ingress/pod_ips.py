@@ -123,7 +123,7 @@ class PodIpPlanner:
 
     def _plan(self, world: World, changed: AbstractSet[ServiceKey]) -> PodRedirects:
         avoided = self._failed | self._unreliable
-        clients = choose_clients(self.caches, world) if avoided else {}
+        clients = choose_clients(self.caches, self.workloads.samples, world) if avoided else {}
         if not clients:
             self._relevant.clear()
             return PodRedirects()
@@ -152,6 +152,7 @@ class PodIpPlanner:
             clients,
             slices,
             self._unreliable,
+            self.workloads.samples,
             headless=headless,
             non_pods=non_pods,
             expired=self._expired,

@@ -30,6 +30,7 @@ from speaker.steering.avoidance.ending.redirect_expiry import Expired
 from speaker.steering.avoidance.endpoint_slices import is_ip, parse_ip
 from speaker.steering.avoidance.ingress.endpoint_index import EndpointIndex
 from speaker.steering.avoidance.redirects import Backend, PodRedirects
+from speaker.steering.avoidance.replaceable.workload_samples import Samples
 
 REPLACEMENTS_MAX: Final = 8
 """The most replacements for one port of a Pod. Each node chooses other ones, so the load still spreads."""
@@ -57,6 +58,7 @@ class ReplacementChooser:
         clients: the IPs of the local Pods whose connections may be redirected, each with its LoadBalancer Services.
         slices: the EndpointSlices of the Services that have a client or a lost Pod.
         unreliable: the nodes whose Pods are replacements only if there are no others.
+        samples: what is known of the Pods, such as their versions.
         headless: the headless Services. Their clients mean one particular Pod, so their ports are not redirected.
         non_pods: the IPs of Services and nodes. They are not redirected, even if an EndpointSlice lists them as a Pod's.
         expired: the pairs of a Service and a node whose redirect has ended, because kube-proxy has had time to catch up.
@@ -69,6 +71,7 @@ class ReplacementChooser:
         clients: Mapping[str, set[ServiceKey]],
         slices: Mapping[ServiceKey, Sequence[EndpointSlice]],
         unreliable: AbstractSet[NodeName],
+        samples: Samples,
         *,
         headless: AbstractSet[ServiceKey] = frozenset(),
         non_pods: AbstractSet[str] = frozenset(),
@@ -84,7 +87,7 @@ class ReplacementChooser:
         self._non_pods = non_pods
         self._expired = expired
         self._old_ips_in_use = old_ips_in_use
-        self._endpoints = EndpointIndex(slices)
+        self._endpoints = EndpointIndex(slices, samples)
 
     @property
     def is_full(self) -> bool:

@@ -57,16 +57,15 @@ class WorkloadReader:
         self._wake = asyncio.Event()
         self._last_request_at = -math.inf
         self._retry_at = -math.inf
-        observer.listeners.append(self._on_services_changed)
-        if exchange is not None:
-            exchange.listeners.append(self._on_samples_adopted)
 
-    def _on_services_changed(self, services: Collection[ServiceKey]) -> None:
+    def services_changed(self, services: Collection[ServiceKey]) -> None:
+        """Look for new workloads in these Services."""
         if services:
             self._workloads.changed(services)
             self._wake.set()
 
-    def _on_samples_adopted(self, services: Collection[ServiceKey]) -> None:
+    def samples_adopted(self, services: Collection[ServiceKey]) -> None:
+        """Record that another speaker has supplied the samples of these Services."""
         for service in services:
             self._on_read(service)
         self._wake.set()

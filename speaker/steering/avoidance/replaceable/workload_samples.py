@@ -2,6 +2,7 @@
 
 The Pods web-6d4f8-x7k2p and web-6d4f8-m9q4z differ only after the last dash, so they belong to one workload and have the same
 template. If the first was read and has no volume claim, neither has the second. Samples are kept by Service.
+Only a ReplicaSet's Pods have such a hash in their names, unless Kubernetes has shortened them. Of the others, each is read.
 
 A sample answers two questions, which differ only for a Pod on the host network:
 
@@ -13,14 +14,23 @@ A sample answers two questions, which differ only for a Pod on the host network:
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from config.model import ServiceKey
-from metallb_py.kube.objects import Pod
+from metallb_py.kube.objects import Container, Pod
 from speaker import lost_pods
 from speaker.gossip.messages import SharedSample, SharedSamples
+
+REVISION_LABEL: Final = "controller-revision-hash"
+SHORTENED_LENGTH: Final = 63
+"""The length of a generated name that may have lost its end, where a Deployment's Pods have the hash of their template."""
+_CONTROLLER_PROGRAM: Final = re.compile(
+    r"(.*-)?traefik(-hub)?|nginx(-plus)?-ingress(-controller)?|(haproxy|kubernetes)-ingress|kong(-gateway)?|contour"
+)
+"""The names of the images and commands of ingress controllers. Envoy's is missing, because it is also a common sidecar."""
 
 
 class Nature(Enum):
@@ -42,6 +52,9 @@ class Sample(NamedTuple):
     """Whether a controller has made the Pod. Only then does the sample apply to other Pods with similar names."""
     is_stateless: bool = False
     """Whether it has no volume claim and no StatefulSet, on whichever network."""
+    version: str = ""
+    """The Pod's owner and revision, if its name does not show them. The sample then applies to no other Pod."""
+    is_ingress_controller: bool = False
 
 
 _UNKNOWN: Final = Sample(Nature.UNKNOWN, has_owner=False)
@@ -63,7 +76,7 @@ class Samples:
         """Return the names of the Pods that are a Service's samples."""
         return frozenset(self._by_service.get(service, ()))
 
-    def keep_only(self, service: ServiceKey, pods: Container[str]) -> None:
+    def keep_only(self, service: ServiceKey, pods: Collection[str]) -> None:
         """Drop a Service's samples, except those of these Pods."""
         samples = self._by_service.pop(service, {})
         if kept := {name: sample for name, sample in samples.items() if name in pods}:
@@ -75,7 +88,7 @@ class Samples:
         if pod in samples:
             return samples[pod]
         for name, sample in samples.items():
-            if sample.has_owner and lost_pods.workload_of(name) == lost_pods.workload_of(pod):
+            if sample.has_owner and not sample.version and lost_pods.workload_of(name) == lost_pods.workload_of(pod):
                 return sample
         return None
 
@@ -93,20 +106,38 @@ class Samples:
         for key in services:
             for pod, sample in self._by_service.get(key, {}).items():
                 if sample.nature is not Nature.UNKNOWN:
-                    exported.setdefault(key, {})[pod] = (sample.nature.name, sample.has_owner, sample.is_stateless)
+                    exported.setdefault(key, {})[pod] = (sample.nature.name, *sample[1:])
         return exported
 
     def adopt(self, service: ServiceKey, shared: Mapping[str, SharedSample]) -> None:
         """Store another speaker's samples of a Service. Our own take precedence."""
         samples = self._by_service.setdefault(service, {})
-        for pod, (nature, has_owner, is_stateless) in shared.items():
-            if nature in Nature.__members__:  # A later release may send a Nature that this one lacks.
-                samples.setdefault(pod, Sample(Nature[nature], has_owner, is_stateless))
+        for pod, fields in shared.items():
+            if fields[0] in Nature.__members__:  # A later release may send a Nature that this one lacks.
+                samples.setdefault(pod, Sample(Nature[fields[0]], *fields[1:]))
+
+
+def runs_ingress_controller(image: str, arguments: Sequence[str]) -> bool:
+    """Return whether the image or the command of a Pod's first container is an ingress controller. Others are sidecars."""
+    repository, _, _ = image.rpartition("/")[2].replace("@", ":").partition(":")
+    names = [repository, *(argument.rpartition("/")[2] for argument in arguments[:1])]
+    return any(map(_CONTROLLER_PROGRAM.fullmatch, names))
 
 
 def _sample_of(pod: Pod) -> Sample:
     has_state = lost_pods.in_stateful_set(pod) or lost_pods.has_claim(pod)
-    return Sample(_nature_of(pod), has_owner=bool(pod.metadata.owner_references), is_stateless=not has_state)
+    main = next(iter(pod.spec.containers or ()), Container())
+    is_controller = runs_ingress_controller(main.image, main.command or main.args or ())
+    return Sample(_nature_of(pod), bool(pod.metadata.owner_references), not has_state, _version_of(pod), is_controller)
+
+
+def _version_of(pod: Pod) -> str:
+    owners = pod.metadata.owner_references or ()
+    name_has_hash = len(pod.metadata.name) != SHORTENED_LENGTH and all(owner.kind == "ReplicaSet" for owner in owners)
+    if name_has_hash or lost_pods.in_stateful_set(pod) or pod.spec.host_network:  # The last two are never replaced.
+        return ""
+    revision = (pod.metadata.labels or {}).get(REVISION_LABEL, "")
+    return " ".join([revision, *(owner.uid for owner in owners)])
 
 
 def _nature_of(pod: Pod) -> Nature:

@@ -113,13 +113,13 @@ class Workloads:
         return next(unknown, "")
 
     def _pods_worth_reading(self, key: ServiceKey) -> list[str]:
-        """Return the Pods of a Service that are worth reading: none if it is headless, or if all are on one node."""
+        """Return the Pods of a Service that may replace each other, or be an ingress controller. Only those are read."""
         service = self._caches.cached_service(key)
         if service is None or service.is_headless:
             return []
         pods = [endpoint for endpoint in endpoints_in(self._caches.slices_of(key)) if pod_name(endpoint)]
         nodes = {endpoint.node_name for endpoint in pods}
-        return list(map(pod_name, pods)) if len(nodes) > 1 else []
+        return list(map(pod_name, pods)) if len(nodes) > 1 or service.spec.type == "LoadBalancer" else []
 
     def adopt(self, exported: SharedSamples) -> list[ServiceKey]:
         """Store another speaker's samples of the `unread` Services, which saves steps 3 and 4. Return those Services."""

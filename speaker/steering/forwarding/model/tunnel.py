@@ -17,7 +17,7 @@ PORT: Final = 17478
 
 
 def mac_of(node: Node) -> bytes:
-    """Return the MAC address of a node's end. The node accepts no other, and only those who may read Nodes can compute it."""
+    """Return the MAC address of a node's end. It is no secret: each Pod's token has its Node's name and UID."""
     return b"\x02" + sha256(f"{node.name} {node.uid}".encode()).digest()[:5]
 
 

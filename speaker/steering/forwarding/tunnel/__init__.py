@@ -4,7 +4,7 @@
     node a:  metallb-py0 -> forwarding rules -> delivery rules -> eth0, as if the client had sent it there
 
     layout.py          the peers, and the interface on which each pool's packets are delivered
-    rules.py           the nftables rules that deliver packets, answer tests and lower the MSS
+    rules.py           the nftables rules that check the sender, deliver packets, answer tests and lower the MSS
     device.py          puts both into the kernel
     peer_tests.py      finds out which nodes answer
     return_routes.py   checks that this node can reply to clients

@@ -1,4 +1,4 @@
-about: One of two nodes loses power just after its speaker was replaced. The survivor, which still stands in for it, takes the IP at once.
+about: One of two nodes loses power just after its speaker was replaced. The survivor takes the IP at once.
 seed: 20545
 layout:
   nodes: 2

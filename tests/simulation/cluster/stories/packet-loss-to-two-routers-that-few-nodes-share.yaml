@@ -1,5 +1,4 @@
-about: A node loses packets to two routers, and only one other node uses both. No majority can be compared, so its routes stay.
-fails_with: 'lossy link: BGP requests fail'
+about: A node loses packets to two routers, and only one other node uses both. They are compared at the router that all use.
 sequential: true
 seed: 5373172
 layout:

@@ -1,4 +1,4 @@
-about: A node is isolated for five seconds. The recommended install breaks BGP connections that the default one keeps.
+about: A node is isolated for five seconds. The recommended install breaks BGP connections that the basic one keeps.
 seed: 40
 layout:
   nodes: 3

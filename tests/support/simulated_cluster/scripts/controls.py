@@ -72,7 +72,7 @@ class Controls:
 
     async def kill_speaker(self, node: Node) -> None:
         node.quirks.holds_speaker = True
-        node.speaker.kill()
+        node.speaker.process.kill()
 
     async def delete_speaker(self, node: Node) -> None:
         """Delete a speaker's Pod as a rollout does, and wait for its exit."""
@@ -80,6 +80,12 @@ class Controls:
         container = node.speaker
         self.cluster.control_plane.delete(container.pod)
         await self.wait_for(lambda: container.exited)
+
+    async def uninstall(self) -> None:
+        """Delete all speakers and, a little later, their permissions, as Helm does. Wait for their exit."""
+        for node in self.nodes:
+            self.world.after(3, self.cluster.api.forbidden.append, node.speaker.pod.path)
+        await asyncio.gather(*map(self.delete_speaker, self.nodes))
 
     async def start_speaker(self, node: Node) -> None:
         """Let the kubelet start the next speaker, and wait for that. A node that is off boots first."""
@@ -99,8 +105,10 @@ class Controls:
         for process in processes:
             process.stop()
         node.kube_proxy.is_listening = False
+        node.kubelet.is_listening = False
         await asyncio.sleep(seconds)
         node.kube_proxy.is_listening = True
+        node.kubelet.is_listening = True
         for process in processes:
             process.resume()
         self.world.wake()

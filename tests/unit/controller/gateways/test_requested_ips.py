@@ -91,6 +91,15 @@ def test_gateway_service_requests_and_retains_its_addresses() -> None:
     assert harness.put(of(WEB, a_service("web", version="2"))) == set()
 
 
+def test_a_deleted_service_leaves_the_request_to_its_successor() -> None:
+    harness = Harness(a_gateway("192.0.2.9"))
+    old = of(WEB, a_service("old", holds="192.0.2.9"))
+    harness.put(old, of(WEB, a_service("new", created=1)))
+    assert harness.asked("new") == ""
+    harness.put(replace(old, deleted=True))
+    assert harness.asked("new") == "192.0.2.9"
+
+
 def test_service_settings_override_the_gateway() -> None:
     harness = Harness(a_gateway("192.0.2.9"))
     harness.put(of(WEB, a_service(wants="192.0.2.1")))

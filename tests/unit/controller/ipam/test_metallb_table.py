@@ -220,7 +220,7 @@ def test_a_service_that_changes_its_family_gives_its_address_up_first() -> None:
     book = Harness(TEST)
     assert book.ask("w", wants_pool="test") == "198.51.100.0"
     assert book.ask("w", wants_pool="test", cluster_ips="fd00:10:96::1") == "2001:db8::"
-    assert book.ask("x", wants_pool="test") == "198.51.100.0", "it is free again"
+    assert book.ask("x", wants="198.51.100.0") == "198.51.100.0", "it is free again"
 
 
 @parity("Allocator > PreferDualStack gets two addresses while both families are free, one when one is left")

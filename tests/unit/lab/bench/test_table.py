@@ -1,15 +1,12 @@
-"""A benchmark's text, JSON and SVG output show whether each target is met."""
+"""A benchmark's tables show whether each target is met."""
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
-
-from lab.bench.support.table import Report, Row, Samples, none, write
+from lab.bench.support.table import Report, Row, Samples
 
 FAST = Row("answer", "1 ms", "<= 2 ms", (0.5,))
-SLOW = Row("start <now>", "3 s, 0 lost", "<= 2 s, 0", (1.5, none(0)))
-LOSSY = Row("move", "1 s, 1 lost", "<= 2 s, 0", (0.5, none(1)))
+SLOW = Row("start <now>", "3 s, 0 lost", "<= 2 s, 0", (1.5, 0.0))
+LOSSY = Row("move", "1 s, 1 lost", "<= 2 s, 0", (0.5, 2.0))
 
 
 def test_target_is_met_only_if_all_parts_are() -> None:
@@ -18,18 +15,8 @@ def test_target_is_met_only_if_all_parts_are() -> None:
     assert LOSSY.verdict == "MISSED"
 
 
-def test_output_files_match_the_printed_table(tmp_path: Path) -> None:
-    data, picture = write(tmp_path / "new", "bench", "load 1", [FAST, SLOW, LOSSY], {"runs": [1, 2]})
-    found = json.loads(data.read_text())
-    assert [(row["what"], row["kept"]) for row in found["rows"]] == [("answer", True), ("start <now>", False), ("move", False)]
-    assert found["figures"] == {"runs": [1, 2]}
-    drawn = picture.read_text()
-    assert drawn.count("<rect") == 4
-    assert "start &lt;now&gt;" in drawn
-
-
 def test_a_report_prints_each_result_with_its_verdict(capsys):
-    Report().show(LOSSY)
+    Report().add("move", "1 s, 1 lost", "<= 2 s, 0", 0.5, 2.0)
     assert capsys.readouterr().out.splitlines()[2].startswith("| move | 1 s, 1 lost | <= 2 s, 0 | MISSED | load ")
 
 

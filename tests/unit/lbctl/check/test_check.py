@@ -171,3 +171,21 @@ def test_files_may_follow_f_as_in_kubectl(line, tmp_path, capsys):
 def test_no_file_is_an_error(capsys):
     assert main(["check"]) == 2
     assert "name a file" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("namespace", "flags", "remedy"),
+    [
+        ("", [], "set namespace: metallb-system, or pass metallb-py's namespace with --namespace"),
+        ("", ["--namespace=lb"], None),
+        ("lb", ["--namespace=lb"], None),
+        ("default", ["--namespace=lb"], "set namespace: lb"),
+    ],
+)
+def test_the_flag_for_the_namespace_is_advised_only_if_it_is_missing(namespace, flags, remedy, tmp_path, capsys) -> None:
+    metadata = {"name": "lan", "namespace": namespace} if namespace else {"name": "lan"}
+    file = tmp_path / "advertisement.json"
+    file.write_text(json.dumps({"apiVersion": "metallb.io/v1beta1", "kind": "L2Advertisement", "metadata": metadata}))
+    assert main(["check", *flags, "-o", "json", str(file)]) == 0
+    remedies = [problem["remedy"] for problem in json.loads(capsys.readouterr().out) if problem["code"] == "namespace"]
+    assert remedies == ([remedy] if remedy else [])

@@ -18,6 +18,7 @@ from tests.unit.speaker.bgp.builders import SITE
         ({"peerAddress": "169.254.255.1", "ebgpMultiHop": True}, ""),
         ({"password": "x" * 80, "holdTime": "3s"}, ""),
         ({"holdTime": "0s"}, ""),
+        ({"password": "x" * 80 + "\n"}, ""),
         ({"password": "x" * 81}, "81 bytes"),
         ({"holdTime": "24h"}, "86400s"),
         ({"keepaliveTime": "700ms"}, "holdTime 2s"),

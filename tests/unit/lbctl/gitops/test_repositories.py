@@ -340,7 +340,7 @@ def test_parent_chart_values_are_preserved(lbctl: Lbctl, command: str, key: str)
 def test_resources_that_only_the_old_chart_renders_are_a_prerequisite(lbctl: Lbctl, resources: list[Any]) -> None:
     write({"metallb/values.yaml": {"speaker": {}, "extraDeploy": resources}})
     status, output = lbctl("migrate plan .")
-    assert (status, "resource-policy=keep" in output, "remove it" in output) == (1, True, False)
+    assert (status, "to the value extraObjects" in output, "remove it" in output) == (1, True, False)
 
 
 def speakers_with(limit: dict[str, Any]) -> dict[str, Any]:

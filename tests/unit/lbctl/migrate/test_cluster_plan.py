@@ -89,14 +89,12 @@ def test_kind_loads_the_image_itself():
     assert image_command([node(provider="kind://docker/kind/n1")], {}) == ["make", "deploy", "IMAGE_ONLY=1"]
 
 
-@pytest.mark.parametrize(
-    ("tag", "folder", "note"), [("v1.17.6", "/basic", "Cilium 1.17"), ("v1.19.1", "manifests/", "Only fast failover")]
-)
-def test_cilium_in_place_of_kube_proxy_decides_the_install(tag, folder, note):
+@pytest.mark.parametrize("tag", ["v1.17.6", "v1.19.1"])
+def test_cilium_in_place_of_kube_proxy_gets_the_default_install(tag):
     migration = planned(speakers(), node(), {"kind": "PodList"}, pod("cilium-x7k2p", f"quay.io/cilium/cilium:{tag}"))
     install = target.choose({}, migration.platform)
-    assert applied.switch(migration.applied, [], install, "", {})[-1].endswith(folder)
-    assert note in " ".join(install.notes())
+    assert applied.switch(migration.applied, [], install, "", {})[-1].endswith("manifests/")
+    assert "Only fast failover" in " ".join(install.notes())
 
 
 @pytest.mark.parametrize(

@@ -109,8 +109,6 @@ CASES = [
     Case("default-hold-time", NEWEST, NATIVE, [peer()], [peer(keepaliveTime="3s")]),
     Case("router-id", NEWEST, NATIVE, [peer()], [peer(routerID="192.0.2.1")]),
     Case("med", FRR, NATIVE, [peer()], [L2]),
-    Case("password-whitespace", FRR, NATIVE, [WITH_SECRET, secret(b"word\n")], [WITH_SECRET, secret(b"word")]),
-    Case("password-whitespace", NEWEST, NATIVE, [peer(password="word\n")], [peer(password="word")]),
     Case("secret-passthrough", PASSTHROUGH, NEWEST, [WITH_SECRET, secret(b"word", "frr")], [WITH_SECRET, secret(b"word")]),
     Case("incoming-connections", LISTENING, NEWEST, [peer()], [L2]),
 ]

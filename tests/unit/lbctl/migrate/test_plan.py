@@ -85,12 +85,24 @@ def test_a_values_file_gives_the_version_and_the_bgp_mode(tmp_path: Path, capsys
 def test_no_upgrade_is_printed_that_would_delete_a_pool(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pool = resource("metallb.io/v1beta1", "IPAddressPool", "lan", spec={"addresses": ["192.0.2.0/28"]})
     values = tmp_path / "values.yaml"
-    values.write_text(json.dumps({"speaker": {"logLevel": "info"}, "extraObjects": [pool]}))
+    values.write_text(json.dumps({"speaker": {"logLevel": "info"}, "extraDeploy": [pool]}))
     command = ["migrate", "plan", str(values), "--metallb-version=0.16.2"]
     assert main(command) == 1
     assert "helm upgrade" not in capsys.readouterr().out
     main([*command, "--accept=extra-resources"])
     assert "helm upgrade" in capsys.readouterr().out
+    values.write_text(values.read_text().replace("extraDeploy", "extraObjects"))  # As the plan advises.
+    assert main(command) == 0
+
+
+@pytest.mark.parametrize("values", [{}, {"frrk8s": {"enabled": True}}])
+def test_argo_cd_is_not_stopped_for_crds_which_it_never_prunes(values, tmp_path: Path, capsys) -> None:
+    source = {"repoURL": "https://charts.example.org", "chart": "metallb", "targetRevision": "0.16.2"}
+    spec = {"destination": {"namespace": "metallb-system"}, "source": source | {"helm": {"valuesObject": values}}}
+    file = tmp_path / "application.yaml"
+    file.write_text(json.dumps(resource("argoproj.io/v1alpha1", "Application", "metallb", spec=spec)))
+    assert main(["migrate", "plan", str(file)]) == 0
+    assert "Add the value migration.confirm: true" in capsys.readouterr().out, "the chart would refuse without it"
 
 
 @pytest.mark.parametrize("name", ["metallb-py:v0.14.0", "example.org:5000/metallb-py:v1", "example.org/metallb-py@sha256:0a"])

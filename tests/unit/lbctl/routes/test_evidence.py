@@ -125,6 +125,24 @@ NOT_CHECKED = {
     "the annotation proxy-body-size": ["Ingress", *nginx(), annotated(proxy_body_size="8 MB")],
     "http-snippet in its ConfigMap": ["Ingress", *nginx(http_snippet="deny all;")],
     "ConfigMap default/nginx could not be read": ["Ingress", nginx()[0]],
+    "kubernetesingress.crossprovidernamespaces": [
+        "Ingress",
+        traefik("--providers.kubernetesIngress.crossProviderNamespaces=a"),
+    ],
+    "kubernetesingress.labelselector": ["Ingress", traefik("--providers.kubernetesingress.labelselector=a=b")],
+    "kubernetesingressnginx.watchnamespace": [
+        "Ingress",
+        ingress(ingressClassName=None, annotations={"kubernetes.io/ingress.class": "nginx"}),
+        traefik("--providers.kubernetesingressnginx.watchnamespace=a"),
+    ],
+    "kubernetesgateway.namespaces": ["HTTPRoute", traefik("--providers.kubernetesgateway.namespaces=a")],
+    "kubernetescrd.newoption": ["IngressRoute", ingress_route(), version("3", f"{CRD}.newoption")],
+    "kubernetescrd.labelselector": [
+        "HTTPRoute",
+        extended("Middleware", "a"),
+        middleware("a", compress={}),
+        version("3", f"{CRD}.labelselector=a=b"),
+    ],
     "the settings of this controller": ["Ingress", traefik("--configFile=/traefik.yaml")],
     "no middleware a@kubernetescrd, if this controller": [
         "Ingress",

@@ -4,6 +4,7 @@ import asyncio
 import json
 import ssl
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
@@ -11,7 +12,8 @@ import trustme
 
 from lbctl.__main__ import main
 from lbctl.analysis.findings import Finding
-from lbctl.analysis.requests.path import follow
+from lbctl.analysis.requests.path import Section, Stage, follow
+from lbctl.analysis.requests.results import doubtful
 from lbctl.client_probe import request_probe
 from lbctl.client_probe.request import Exchange, Phase, send
 from lbctl.client_probe.request_verdict import judge
@@ -197,3 +199,19 @@ def test_an_answer_decides_whether_the_proxy_protocol_is_a_fault(status, codes):
     survey, facts = site(f"http://{HOST}", *nginx(use_proxy_protocol="true"))
     verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=status), survey, follow(survey, facts), made_up=False)
     assert [finding.code for finding in (*verdict.findings, *verdict.warnings)] == codes
+
+
+@pytest.mark.parametrize(("code", "warnings"), [("LB009", []), ("LB089", []), ("LB130", []), ("LB060", ["LB060"])])
+def test_an_answer_refutes_the_warnings_that_predict_no_connection(code, warnings):
+    survey, facts = site(f"http://{HOST}")
+    path = follow(survey, facts)
+    warned = Section(Stage.CONNECTION, "Service", (doubtful("node", code, "reported"),))
+    path = replace(path, sections=(warned, *path.sections))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=200), survey, path, made_up=False)
+    assert [warning.code for warning in verdict.warnings] == warnings
+
+
+def test_a_failure_without_a_known_cause_names_the_settings_that_were_not_checked():
+    survey, facts = site(f"http://{HOST}", ingress(annotations={"nginx.ingress.kubernetes.io/rewrite-target": "/"}))
+    verdict = judge(survey.url, Exchange(ADDRESS, Phase.RESPONSE, status=404), survey, follow(survey, facts), made_up=False)
+    assert "the annotation rewrite-target" in verdict.findings[0].remedy

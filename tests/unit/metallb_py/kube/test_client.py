@@ -219,6 +219,19 @@ async def test_server_down_raises_unreachable() -> None:
     assert caught.value.phase == "connect"
 
 
+async def test_a_connection_that_ends_in_the_tls_handshake_is_described_briefly() -> None:
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1 << 16)
+        writer.close()
+
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
+        _, port = server.sockets[0].getsockname()
+        async with connected(f"https://127.0.0.1:{port}") as client:
+            with pytest.raises(Unreachable, match="cannot connect") as caught:
+                await client.get(SERVICES, "a", "default")
+    assert "ssl:" not in str(caught.value)
+
+
 async def test_untrusted_certificate_raises_unreachable() -> None:
     from metallb_py.telemetry.tls import ServerCertificate, TlsOptions  # noqa: PLC0415 - a certificate that is at hand
 

@@ -22,8 +22,9 @@ from metallb_py.kube.lease import (
     Probe,
     Put,
     Read,
-    Rest,
+    Rests,
     Wait,
+    Wakes,
 )
 
 TIMING = LeaseTiming()
@@ -225,7 +226,7 @@ class TestLeading:
 def resting() -> Candidate:
     made = leading()
     made.next(at(0), alone=True)
-    assert made.rest is Rest.RESTING
+    assert isinstance(made.role, Rests)
     return made
 
 
@@ -237,9 +238,9 @@ class TestResting:
         made.wants_to_write(at(0))
         made.next(at(IDLE_S - 1), alone=True)
         made.next(at(IDLE_S), alone=False)
-        assert made.rest is Rest.AWAKE
+        assert not made.must_renew_first
         made.next(at(IDLE_S), alone=True)
-        assert made.rest is Rest.RESTING
+        assert isinstance(made.role, Rests)
 
     def test_an_expired_leadership_does_not_return_as_a_rest(self) -> None:
         made = leading()
@@ -254,7 +255,7 @@ class TestResting:
         if cause == "a write":
             made.wants_to_write(now)
         assert made.next(now, alone=cause != "a standby") == Put(LeaseRecord("a", 15), "1", acquires=False)
-        assert made.rest is Rest.WAKING
+        assert isinstance(made.role, Wakes)
 
     def test_a_step_of_the_clock_does_not_end_its_term(self) -> None:
         assert resting().leads(ClockReading(1, 10_000))
@@ -358,7 +359,7 @@ class Process:
         return ClockReading(real - self.slept_s + self.offset_s, real * self.hurry)
 
     def may_write(self, real: float) -> bool:
-        return self.candidate.leads(self.now(real)) and self.candidate.rest is Rest.AWAKE
+        return self.candidate.leads(self.now(real)) and not self.candidate.must_renew_first
 
 
 @dataclass

@@ -1,7 +1,6 @@
 """Ten sessions of 100 ms times 3 between two CPU-starved processes, for half a minute of virtual time.
 
-`python -m lab.bench bfd --minutes 2` does it with real processes beside real busy loops; what it measured there, gaps of up to
-0.13 s between packets, is what the delays here are made of.
+The delays here are those of real processes beside busy loops: gaps of up to 0.13 s between packets.
 """
 
 from __future__ import annotations

@@ -19,6 +19,7 @@ from config.model import BfdProfile, Config, InterfaceName, NodeName, Peer, Peer
 from config.problem import Problem, Severity
 from speaker.bgp.exabgp.config_file import render
 from speaker.bgp.model import Family, Neighbor
+from speaker.bgp.peers import node_facts_status
 from speaker.bgp.peers.neighbors import Bfd, NodeFacts, Peering, PeeringSet, resolve_peerings
 from tests.support.builders_speaker import labelled
 
@@ -98,7 +99,7 @@ NEIGHBORS: dict[str, tuple[Peer, dict[str, object]]] = {
     "GTSM inside an AS": (a_peer(peer_asn=65000, gtsm=True), {"outgoing_ttl": 255, "incoming_ttl": 255}),
     "1.4 password": (a_peer(password="plain"), {"password": "plain"}),
     "1.4 passwordSecret": (a_peer(password_secret="good"), {"password": "s3cret"}),
-    "1.4 password counts with its blanks": (a_peer(password_secret="newline"), {"password": "s3cret\n"}),
+    "1.4 password without its newline": (a_peer(password_secret="newline"), {"password": "s3cret"}),
     "1.4 vrf": (a_peer(vrf="red"), {"interface": "red"}),
     "1.4 enableGracefulRestart": (a_peer(graceful_restart=True), {"graceful_restart_s": 120}),
     "6.3 the family of the address": (a_peer(), {"families": (Family.IPV4,), "graceful_restart_s": None}),
@@ -186,7 +187,6 @@ WARNED: dict[str, tuple[Peer, str, str]] = {
     "AS of an external router": (dynamic("same", "external"), "spec.dynamicASN", "uses the local ASN 65000"),
     "ebgpMultiHop": (a_peer(address=FAR), "spec.ebgpMultiHop", "the session is tried as multihop"),
     "GTSM": (a_peer(address=FAR, gtsm=True), 'metadata.annotations["lb.metallb-py.io/gtsm"]', "drops multihop packets"),
-    "password": (a_peer(password_secret="newline"), "spec.passwordSecret", "trailing whitespace"),
     "echoMode": (a_peer(bfd_profile="echo"), "spec.bfdProfile", "only control packets"),
     "BFD interval": (a_peer(bfd_profile="hasty"), "spec.bfdProfile", "using 50 ms"),
 }
@@ -396,6 +396,25 @@ def test_password_comes_from_the_spec_or_a_secret(peer: Peer, password: str) -> 
     assert the_peering(peer).neighbor.password == password
 
 
+@pytest.mark.parametrize(
+    ("stored", "keys"),
+    [
+        (b"word\n", ["word"]),
+        (b"word\r\n", ["word"]),
+        (b" \tword \n\n", ["word"]),
+        (b"two words\n", ["two words"]),
+        (b"x" * 80 + b"\n", ["x" * 80]),
+        (b"\n", []),  # Not a session without a password.
+    ],
+)
+def test_whitespace_around_a_secrets_password_is_dropped(stored: bytes, keys: list[str]) -> None:
+    site = replace(SITE, secrets={"router": stored})
+    found = resolve_peerings(Config(peers=(a_peer(password_secret="router"),)), site)
+    assert [peering.neighbor.password for peering in found.peerings] == keys
+    assert bool(found.problems) == (not keys)
+    assert node_facts_status.write(site).secrets == {"router": bool(keys)}, "lbctl predicts the same"
+
+
 def test_messages_contain_no_password() -> None:
     peers = [peer for peer in ALL if peer.password or peer.password_secret]
     found = decided(*peers, bfd_profiles=PROFILES)
@@ -445,6 +464,7 @@ def test_a_floating_address_is_no_router_id_even_if_the_node_reports_it(router) 
     [
         ({}, {}),
         ({}, {"good": b""}),
+        ({}, {"good": b"\n"}),
         ({}, {"good": b"x" * 81}),
         ({"vrf": "misspelt"}, SITE.secrets),
         ({"source_address": HERE_SIX}, SITE.secrets),

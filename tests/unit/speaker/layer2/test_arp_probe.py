@@ -114,7 +114,7 @@ def test_diagnostic_probe_collects_only_owners() -> None:
 def test_only_an_unanswered_probe_is_repeated_from_the_given_source(*, is_answered: bool) -> None:
     made = probing(DIAGNOSTIC_SCHEDULE)
     made.cancel(VIP)
-    made.probe(VIP, (ETH0,), 10, source=VIP + 1)
+    made.probe(VIP, (ETH0,), 10, {ETH0: VIP + 1})
     assert made.tick(10) == [SendProbe(ETH0, VIP)]
     if is_answered:
         made.receive(ETH0, HAS_IT, 10.1)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_network
 
 import pytest
 
@@ -441,3 +441,23 @@ def test_single_announcement() -> None:
     run_out(responder)
     assert len(responder.announce(frozenset({VIP}), 60.0, once=True)) == 2
     assert run_out(responder) == []
+
+
+@pytest.mark.parametrize(
+    ("subnet", "sender_ip", "expected"),
+    [
+        ("198.51.100.0/24", ASKER, {VIP}),
+        ("198.51.100.0/24", bytes(4), set()),
+        ("198.51.100.0/24", VIP.packed, set()),
+        (f"{VIP}/32", ASKER, set()),
+    ],
+    ids=["a router", "a probe for conflicts", "an announcement", "inside the subnet"],
+)
+def test_a_request_for_an_ip_outside_the_subnets_is_remembered_while_it_is_owned(subnet, sender_ip, expected) -> None:
+    responder = Responder()
+    responder.set_interfaces([Link(2, ETH0, MAC, subnets=frozenset({ip_network(subnet)}))], 0.0)
+    responder.own(owning(), 0.0)
+    responder.receive(*asked(sender_ip=sender_ip))
+    assert responder.resolved_off_subnet() == expected
+    responder.own({VIP: NOWHERE}, 1.0)
+    assert responder.resolved_off_subnet() == set()

@@ -13,7 +13,7 @@ LINK_LOCAL = ip_address("fe80::ffff:ffff:fe00:1").packed
 def test_each_interface_answers_only_for_its_own_ips_and_families():
     without_ipv6 = Link(2, "eth0", bytes(6))
     dual_stack = Link(3, "eth1", bytes(6), link_locals=(LINK_LOCAL,))
-    rules = render({without_ipv6: [IPV4, IPV6], dual_stack: [IPV6]})
+    rules = render({without_ipv6: [IPV4, IPV6], dual_stack: [IPV6]}, proxy_starting=False)
     answered = {chain: [ip for ip in (IPV4, IPV6) if str(key(ip)) in "".join(rules.chains[chain])] for chain in rules.chains}
     assert answered == {"at-2": [IPV4], "at-3": [IPV6]}
     assert rules.elements[UNCLAIMED] == {key(IPV4), key(IPV6)}

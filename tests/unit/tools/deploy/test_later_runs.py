@@ -97,10 +97,11 @@ def test_a_misspelled_variable_is_refused_before_and_after_make(name):
 
 
 def test_the_variables_of_other_programs_pass():
-    options.parse(["--make-variables=KUBECONFIG PYTHON3 https_proxy DOCKER_HOST", "--make-goals=clean deploy docs"])
-    spelling.require_none_in(
-        {"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "ZPOOL": "a", "CTX": ".", "DRY": "0"}, "lab"
-    )
+    typed = ["--make-variables=KUBECONFIG PYTHON3 https_proxy DOCKER_HOST", "--make-goals=clean deploy docs"]
+    assert options.parse(typed) == options.parse([])
+    others = {"KUBE_CONTEXT": "lab", "INGRESS_IP": "a", "DOCKER_CONTEXT": "a", "ZPOOL": "a", "CTX": ".", "DRY": "0"}
+    with pytest.raises(DeployError, match="DRYRUN is set"):  # The error is about the first misspelling.
+        spelling.require_none_in(others | {"DRYRUN": "1"}, "lab")
 
 
 @pytest.mark.parametrize(

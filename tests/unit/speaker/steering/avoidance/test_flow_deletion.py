@@ -19,7 +19,7 @@ async def test_a_failed_deletion_is_retried_unless_the_node_has_returned(tmp_pat
     deleted.touch()
     install_conntrack(tmp_path, monkeypatch, f"[ -e {repaired} ] || {{ {FAIL}; }}; echo ${{5#*=}} >> {deleted}")
     kernel, redirects = (
-        AvoidanceKernel(Environment(LINUX, ProxyClient(), uplinks=tuple, changed=lambda: None)),
+        AvoidanceKernel(Environment(LINUX, ProxyClient(), uplinks=tuple, changed=lambda: None), lambda: None),
         Redirects(flows=dict.fromkeys(FLOWS, "b")),
     )
 

@@ -58,7 +58,7 @@ async def test_an_ip_beyond_the_limit_of_pings_counts_as_in_use():
     """Nobody would notice when another Pod gets it, so its redirect must end."""
     addresses = [ip_address("10.0.3.2") + number for number in range(PINGS_MAX // 4 + 5)]
     async with running_pings() as (pings, pinged):
-        pings.follow(dict.fromkeys(addresses, "c"), {"c"})
+        pings.follow(dict.fromkeys(addresses, "c"), set(map(str, addresses)))
         await asyncio.sleep(2 * READS_PER_PING * READ_S)
     assert len(pinged) == PINGS_MAX // 4
     assert pings.in_use == set(addresses) - pinged
@@ -68,9 +68,9 @@ async def test_the_ips_of_a_second_booted_node_do_not_wait_for_the_end_of_a_roun
     on_c = ip_address("10.0.3.7")
     on_d = ip_address("10.0.4.7")
     async with running_pings() as (pings, pinged):
-        pings.follow({on_c: "c"}, {"c"})
+        pings.follow({on_c: "c"}, {str(on_c)})
         await asyncio.sleep(READ_S / 2)
-        pings.follow({on_c: "c", on_d: "d"}, {"c", "d"})
+        pings.follow({on_c: "c", on_d: "d"}, {str(on_c), str(on_d)})
         await asyncio.sleep(READS_PER_PING * READ_S)
     assert pinged == {on_c}
     assert pings.abandoned == {on_d}

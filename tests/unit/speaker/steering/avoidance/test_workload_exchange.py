@@ -49,7 +49,7 @@ class Speakers:
         if name in self.running:
             self.running[name].task.cancel()
         workloads = Workloads(self.site, Scope.ALL)
-        observer = SimpleNamespace(listeners=[], failures=self.site.failures, world=self.world)
+        observer = SimpleNamespace(failures=self.site.failures, world=self.world)
         membership = SimpleNamespace(joined=asyncio.Event(), peers=SimpleNamespace(members=set()), send_to_node=self._send)
         membership.joined.set()
         self.reports[name] = HealthReport()
@@ -60,7 +60,9 @@ class Speakers:
         health = SimpleNamespace(me=name, membership=membership, reports=self.reports, update=update)
         exchange = WorkloadExchange(health, workloads, lambda: len(self.running)) if shares else None
         reader = WorkloadReader(self, observer, workloads, lambda _: None, exchange)
-        observer.listeners[0](self.site.services.keys())
+        if exchange is not None:
+            exchange.listeners.append(reader.samples_adopted)
+        reader.services_changed(self.site.services.keys())
         task = asyncio.create_task(reader.run())
         self.running[name] = SimpleNamespace(workloads=workloads, membership=membership, exchange=exchange, task=task)
         if not self.is_partitioned:
@@ -161,10 +163,10 @@ def test_an_answer_counts_only_for_current_pods_and_known_natures():
     async def script(speakers):
         speakers.start("n00")
         await asyncio.sleep(0.1)
-        stateless = ("STATELESS", True, True)
+        stateless = ("STATELESS", True, True, "", False)
         samples = {
             "default/database-7": {"other-9": stateless},
-            "default/database-8": {"other-2": ("OF_A_LATER_RELEASE", True, True)},
+            "default/database-8": {"other-2": ("OF_A_LATER_RELEASE", True, True, "", False)},
             "default/deleted": {"other-2": stateless},
         }
         speakers.deliver("n00", msgspec.json.encode(SamplesAnswer(samples)))

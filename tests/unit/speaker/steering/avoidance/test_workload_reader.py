@@ -19,10 +19,9 @@ async def test_a_pod_that_can_never_be_read_does_not_hold_up_the_others(error):
         asked.put_nowait(request.path)
         raise error("no such name")
 
-    observer = SimpleNamespace(listeners=[], failures=site.failures, world=site.world)
+    observer = SimpleNamespace(failures=site.failures, world=site.world)
     reader = WorkloadReader(SimpleNamespace(call=call), observer, site.table.workloads, lambda _: None)
-    for listener in observer.listeners:
-        listener(site.services.keys())
+    reader.services_changed(site.services.keys())
     async with asyncio.TaskGroup() as group:
         reading = group.create_task(reader.run())
         first = await asked.get()

@@ -50,6 +50,11 @@ def test_a_link_without_carrier_delivers_nothing_that_another_can():
     assert link_for(layout(links=(replace(UPLINK, carrier=False), SECOND)), "192.0.2.200") == "eth1"
 
 
+def test_of_two_links_in_one_subnet_the_one_with_its_route_delivers():
+    wifi = replace(UPLINK, name="wlan0", index=1, routed_elsewhere=UPLINK.subnets)
+    assert link_for(layout(links=(wifi, UPLINK)), "192.0.2.200") == "eth0"
+
+
 @pytest.mark.parametrize(
     "advertisement",
     [an_advertisement(interfaces="vlan20"), replace(an_advertisement(), gateways=(ip_interface("192.0.2.254/24"),))],
@@ -72,7 +77,7 @@ def test_the_services_of_an_invalid_pool_keep_their_way_through_the_tunnel():
 def test_the_mss_leaves_room_for_the_headers_of_each_family():
     pools = (a_pool(), a_pool("six", "2001:db8:1::1", "2001:db8:1::1"))
     found = layout(config=a_config(an_advertisement(pools="default six"), pools=pools))
-    *_, ipv4, ipv6 = rules.lower_mss(found, 1450).chains["lower-mss"]
+    *_, ipv4, ipv6 = rules.filters(found, 1450, (), begins_upgrade=False).chains["lower-mss"]
     assert ("192.0.2.0-192.0.2.255" in ipv4, ipv4[-4:], ipv6[-4:]) == (True, "1410", "1390")
 
 

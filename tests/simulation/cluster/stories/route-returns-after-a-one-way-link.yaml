@@ -1,0 +1,21 @@
+about: With route failover, a node cannot send for some seconds. Its routes return before its rules, and it resets connections.
+fails_with: 'one-way link: BGP connections break'
+sequential: true
+seed: 9200060
+layout:
+  nodes: 3
+  recommended: true
+  ips:
+  - host: 115
+    mode: bgp-graceful
+    policy: Local
+    workloads: [web]
+  - host: 91
+    mode: bgp-graceful
+    policy: Local
+    workloads: [dns]
+  mail_on: n2
+  web_on: [n2, n3]
+  route_failover: true
+events:
+- {event: CutOneWay, node: n2, seconds: 6.7, direction: sending}

@@ -1,0 +1,86 @@
+"""A node whose Kubernetes and containers were killed costs no more than a power cut. Similar restarts break nothing."""
+
+import asyncio
+
+import pytest
+
+from speaker.gossip.hosts.host_probe import KUBELET_PORT
+from speaker.processes.spawner import WITNESS_PORT
+from tests.support.simulated_cluster import story
+from tests.support.simulated_cluster.run import run_script
+from tests.support.simulated_cluster.scripts.controls import Controls
+from tests.support.simulated_cluster.story import Ip, Layout
+
+POWER_CUT_S = 1.5
+INGRESS = Ip(host=65, mode="layer2", policy="Local", workloads=("ingress",))
+CLUSTER = Ip(host=70, mode="layer2", policy="Cluster", workloads=("dns",))
+FOUND_STOPPED = "result=stopped"
+
+
+def simulate(script, nodes=3):
+    layout = Layout(nodes=nodes, recommended=True, ips=(INGRESS, CLUSTER), web_on=("n1", "n2", "n3"))
+    outcome = run_script(layout, lambda stage: script(Controls(stage)))
+    assert not outcome.findings
+    return outcome
+
+
+@pytest.mark.parametrize(("node", "nodes", "halt_s"), [("n1", 3, 130), ("n3", 3, 20), ("n1", 5, 20)])
+def test_a_node_with_only_its_kernel_left_is_treated_as_dead(node, nodes, halt_s):
+    async def script(controls):
+        await controls.stage.play(story.PowerOff(node=node, killed=True, halt_s=halt_s, seconds=5))
+        assert controls.lines(FOUND_STOPPED)
+
+    assert max(causes.total() for causes in simulate(script, nodes).lost_s().values()) <= POWER_CUT_S
+
+
+@pytest.mark.parametrize("event", [story.ReplaceSpeaker, story.StopSpeaker, story.KillSpeaker])
+def test_a_speaker_that_ends_during_a_restart_of_k3s_is_no_stopped_node(event):
+    async def script(controls):
+        node = controls.node("n1")
+        ends = asyncio.create_task(controls.stage.play(event(node="n1", seconds=3)))
+        await controls.wait_for(lambda: node.speaker.terminated or node.speaker.exited)
+        await asyncio.gather(ends, controls.restart_k3s(node, 15))
+        await asyncio.sleep(15)
+        assert not controls.lines(FOUND_STOPPED)
+        assert not controls.lines("host_shutting_down")
+
+    outcome = simulate(script)
+    assert outcome.breaks == []
+    if event is not story.KillSpeaker:  # After a crash, nobody answers ARP for 10 s.
+        assert outcome.failures == []
+
+
+def test_a_deleted_pod_is_no_shutdown_although_its_speaker_cannot_ask_the_api_server():
+    async def script(controls):
+        node = controls.node("n1")
+        speaker = node.speaker
+        node.watch_stalls += 1
+        controls.cluster.api.forbidden.append(speaker.pod.path)
+        await controls.stage.play(story.ReplaceSpeaker(node="n1", seconds=3))
+        await controls.wait_for(lambda: speaker.exited)
+        node.watch_stalls -= 1
+        await asyncio.sleep(15)
+        assert controls.lines("cause=podStays")
+        assert not controls.lines("host_shutting_down")
+
+    assert simulate(script).breaks == []
+
+
+def test_a_killed_pod_is_no_stopped_node():
+    async def script(controls):
+        controls.node("n1").speaker.kill()
+        await asyncio.sleep(15)
+        assert not controls.lines(FOUND_STOPPED)
+
+    assert simulate(script).breaks == []
+
+
+def test_a_crash_behind_firewalls_that_reject_is_no_stopped_node():
+    async def script(controls):
+        for node in controls.nodes:
+            node.quirks.rejected_ports = (WITNESS_PORT, KUBELET_PORT)
+        await controls.stage.play(story.KillSpeaker(node="n1", seconds=5))
+        await asyncio.sleep(15)
+        assert not controls.lines(FOUND_STOPPED)
+
+    assert simulate(script).breaks == []
