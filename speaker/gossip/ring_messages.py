@@ -60,11 +60,18 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
     """The further nodes with connections in those buckets. The recipient queries them next."""
     absent: dict[NodeName, dict[str, str]] = {}
     """The buckets of those `others` that have no speaker to answer for them."""
+    still_answered: tuple[str, ...] = ()
+    """The IPs that the sender has lost, but for which it answers ARP and NDP until their new owner announces them."""
 
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:
         """The hash buckets in which the sender may have connections, for each IP."""
         return _parse(self.buckets)
+
+    @property
+    def still_answered_ips(self) -> list[IPAddress]:
+        """The IPs of `still_answered`."""
+        return [_parse_ip(text) for text in self.still_answered]
 
     @cached_property
     def absent_buckets(self) -> dict[NodeName, dict[IPAddress, BucketSet]]:

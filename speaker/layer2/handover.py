@@ -8,13 +8,13 @@ not decide ownership and ignores IPs without a successor.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 
 from config.model import IPAddress, NodeName
-from speaker.decide.time_limits import HANDOVER_WAIT_S
+from speaker.decide.time_limits import HANDOVER_WAIT_S, STARTING_WAIT_S
 
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""
@@ -50,9 +50,11 @@ class Handover:
     """The state machine that keeps replying for an IP until its new owner has announced it.
 
     Call tick() at wake_at(). Times are seconds on a monotonic clock.
+    `is_starting` says whether a node's speaker has yet to load its first forwarding rules.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_starting: Callable[[NodeName], bool] = lambda _: False) -> None:
+        self._is_starting = is_starting
         self._pending: dict[IPAddress, _PendingHandover] = {}
         self._progress: dict[NodeName, float] = {}  # When each successor last announced an IP that it takes over.
         self._announcements: dict[IPAddress, tuple[float, NodeName | None]] = {}  # Heard before a handover: when, and by whom.
@@ -116,7 +118,7 @@ class Handover:
     def _deadline(self, pending: _PendingHandover) -> float:
         latest = pending.at + MAX_WAIT_S
         if pending.patient:
-            return latest
+            return pending.at + STARTING_WAIT_S if self._is_starting(pending.to) else latest
         # A successor with many IPs announces them one after another, so each of its announcements extends the wait.
         progress_at = self._progress.get(pending.to, pending.at)
         waiting_since = max(pending.at, progress_at)

@@ -108,7 +108,7 @@ class Ownership:
             budget=budget,
             repeat_s=repeat_s,
         )
-        self.handover = Handover()
+        self.handover = Handover(self._is_starting)
         self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
@@ -209,6 +209,10 @@ class Ownership:
         self._engine.stop_announcing(successors)
         self._release(self.handover.begin(successors, self._loop.time(), patient))
         self._wake_for_handovers()
+
+    def _is_starting(self, node: NodeName) -> bool:
+        health = self._gossip.speakers.health.get(node)
+        return health is not None and health.restart.loads_rules
 
     def _wake_for_handovers(self) -> None:
         if self.handover:

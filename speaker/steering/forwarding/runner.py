@@ -80,8 +80,6 @@ class ConnectionForwarding:
     ) -> None:
         self.on_release: Callable[[], None] = lambda: None
         """Lets the announcements go out that no longer wait for their rules. Call it after each step."""
-        self._handing_over: Container[IPAddress] = ()
-        """A live view of the IPs that layer 2 is handing to other nodes."""
         self._observer = observer
         self._membership = membership
         self._peers = membership.peers
@@ -105,7 +103,7 @@ class ConnectionForwarding:
 
     def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
         """Register the IPs that layer 2 is handing to other nodes, and a callback for when delayed announcements may go out."""
-        self._handing_over = handing_over
+        self._state.handing_over = handing_over
         self.on_release = on_release
 
     def decided(
@@ -173,7 +171,7 @@ class ConnectionForwarding:
         self._step_soon()
 
     def _on_result(self, result: loader_requests.LoaderResult) -> None:
-        self.forwarder.follow_kernel(result, self._handing_over, self._now())
+        self.forwarder.follow_kernel(result, self._now())
         self._environment.changed()  # That leads to a step.
 
     def _follow_tunnel(self) -> None:

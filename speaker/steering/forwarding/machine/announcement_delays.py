@@ -6,12 +6,14 @@ arrive here before any rule forwards them, and this node would reset them. How l
     planned move   a serves meanwhile, so wait until the latest rules are fully in effect
     failover       no node serves, so any rules that were requested since the failure are enough, even while this
                    node's own connections are still being copied from conntrack
+
+A new speaker on a busy node needs many seconds for that copy. It waits for as long as a reports that it still answers ARP.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import Final
 
 from config.model import IPAddress
@@ -19,7 +21,7 @@ from speaker.steering.forwarding.model.loader_requests import RulesLoaded
 from speaker.steering.forwarding.model.next_hops import Policies, Policy
 
 MAX_DELAY_S: Final = 5.0
-"""The longest that an announcement waits for its rules. Only an nft that hangs takes this long."""
+"""The longest that an announcement waits for its rules, unless another node is known to answer for the IP meanwhile."""
 LOAD_S: Final = 1.5
 """The last part of MAX_DELAY_S, which is reserved for loading the rules. Unanswered queries are given up by then."""
 
@@ -37,6 +39,11 @@ class AnnouncementDelays:
         self.until.setdefault(address, now + MAX_DELAY_S)
         if is_failover:
             self._since_failure[address] = set()
+
+    def prolong(self, addresses: Iterable[IPAddress], now: float) -> None:
+        """Begin the delays of these IPs anew, if they have one."""
+        for address in self.until.keys() & addresses:
+            self.until[address] = now + MAX_DELAY_S
 
     def load_by(self, with_inherited_rules: Container[object]) -> float:
         """Return the latest time to start loading rules, so that each delayed IP has some before it must be announced.

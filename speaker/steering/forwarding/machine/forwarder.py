@@ -17,7 +17,7 @@ Nothing here does I/O. The *loader* runs nft and reads conntrack on this class's
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 from config.model import IPAddress, ServiceKey
@@ -113,8 +113,8 @@ class Forwarder:
         for node in newly_reachable:
             self.state.placement.reached(node, now)
 
-    def follow_kernel(self, result: loader_requests.LoaderResult, handing_over: Container[IPAddress], now: float) -> None:
-        """Apply a result of the loader. `handing_over` has the lost IPs for which this node still answers ARP."""
+    def follow_kernel(self, result: loader_requests.LoaderResult, now: float) -> None:
+        """Apply a result of the loader."""
         state = self.state
         match result:
             case loader_requests.RulesFound():  # The previous speaker has left them.
@@ -127,7 +127,7 @@ class Forwarder:
                 self._rules_changed(loader_requests.RulesLoaded(), now)  # No policy is in effect.
                 state.placement.expire_fresh()  # This node's connections must be copied from conntrack to the rules again.
             case loader_requests.ConnectionsCounted():
-                has_finished_draining = state.placement.follow_count(result, handing_over, now)
+                has_finished_draining = state.placement.follow_count(result, state.handing_over, now)
                 if has_finished_draining:
                     state.poll_at = now
 

@@ -38,7 +38,7 @@ def periodic_messages(state: ForwardingState, now: float) -> Outbox:
             buckets = rings.buckets_to_report()
             for node in members:
                 to_poll[node][address] = buckets
-        if _must_report(rings, state.me):
+        if _must_report(rings, state.me) or address in state.handing_over:
             drained_here = rings.drained_by(state.me)
             to_report_to |= rings.others_in(drained_here)
     outbox: Outbox = [(node, _poll(state.me, to_poll[node])) for node in sorted(to_poll)]
@@ -84,11 +84,12 @@ def answers(
     absent = _without_speaker(state, reported, now)
     in_use = {ip: rings for ip, rings in counted.items() if rings.own_drain is not None and rings.own_drain.counts}
     without_connections = dict.fromkeys(counted, 0)
+    still_answered = tuple(str(ip) for ip in state.review.drained_here if ip in state.handing_over)
     for to in recipients:
         connections = without_connections | {ip: _connections_for(to, rings, state.me) for ip, rings in in_use.items()}
         others = tuple(sorted(in_same_rings - {to}))  # The sender of a join query asks these nodes next.
         other_absent = {node: texts for node, texts in absent.items() if node != to}
-        yield to, RingAnswer(state.me, connections, bucket_texts, others, other_absent)
+        yield to, RingAnswer(state.me, connections, bucket_texts, others, other_absent, still_answered)
 
 
 def _must_report(rings: Rings, me: NodeName) -> bool:

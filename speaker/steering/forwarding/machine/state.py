@@ -11,7 +11,7 @@ Example: an IP has just moved from node a to this node. The fields change in thi
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Container
 
 from config.model import IPAddress, NodeName
 from speaker.decide.peer_table import PeerTable
@@ -51,6 +51,8 @@ class ForwardingState:
         """The queries that other speakers have yet to answer."""
         self.announcement_delays = AnnouncementDelays()
         """The IPs whose announcement waits for their rules."""
+        self.handing_over: Container[IPAddress] = ()
+        """A live view of the lost IPs for which this node still answers ARP and NDP."""
         self.policies: Policies | None = None
         """How each IP is to be forwarded, as last requested from the rule loader; None while the rules must not change."""
         self.loaded = RulesLoaded()
