@@ -4,11 +4,13 @@ import asyncio
 
 import pytest
 
+from speaker.decide.time_limits import RULES_LEASE_S
 from speaker.gossip.hosts.host_probe import KUBELET_PORT
 from speaker.processes.spawner import WITNESS_PORT
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.run import run_script
-from tests.support.simulated_cluster.scripts.controls import Controls
+from tests.support.simulated_cluster.scripts.connections import Connections
+from tests.support.simulated_cluster.scripts.controls import Controls, run
 from tests.support.simulated_cluster.story import Ip, Layout
 
 POWER_CUT_S = 1.5
@@ -84,3 +86,51 @@ def test_a_crash_behind_firewalls_that_reject_is_no_stopped_node():
         assert not controls.lines(FOUND_STOPPED)
 
     assert simulate(script).breaks == []
+
+
+def with_udp_flows(script):
+    """Run a script with the owner of an IP and its UDP flows."""
+
+    async def prepared(controls):
+        await controls.wait_for_pods()
+        await asyncio.sleep(60)
+        flows = Connections(controls, protocol="udp")
+        flows.connect()
+        (owner,) = set(flows.open.values())
+        await script(controls, owner, flows)
+
+    web = Ip(host=70, mode="layer2", policy="Cluster", workloads=("web",))
+    run(Layout(nodes=3, recommended=True, web_on=("n1", "n2", "n3"), ips=(web,)), prepared)
+
+
+def stop_kubernetes(node):
+    node.kubelet.process.stop()
+    node.kube_proxy.process.stop()
+    node.kube_proxy.is_listening = False
+
+
+def test_new_udp_flows_leave_a_stopped_node_that_the_witness_does_not_reveal():
+    async def script(controls, owner, flows):
+        await controls.kill_speaker(owner)
+        stop_kubernetes(owner)
+        for wait_s in (12, 80):  # Before and after the Node is NotReady.
+            await asyncio.sleep(wait_s)
+            (serving,) = flows.serving(controls.cluster.services[0])
+            assert serving not in {owner.name, "None"}
+        assert not controls.lines(FOUND_STOPPED)
+
+    with_udp_flows(script)
+
+
+@pytest.mark.parametrize("end", [Controls.kill_speaker, Controls.delete_speaker])
+def test_a_node_without_a_speaker_keeps_its_udp_flows_as_long_as_its_rules_last_and_then_gets_no_new_ones(end):
+    async def script(controls, owner, flows):
+        await end(controls, owner)
+        await asyncio.sleep(RULES_LEASE_S - 10)
+        assert not flows.reset
+        stop_kubernetes(owner)
+        await asyncio.sleep(25)
+        (serving,) = flows.serving(controls.cluster.services[0])
+        assert serving not in {owner.name, "None"}
+
+    with_udp_flows(script)

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from speaker.decide.buckets import BucketSet
-from speaker.decide.time_limits import FORWARD_TO_LOST_S
+from speaker.decide.time_limits import FORWARD_TO_LOST_S, RULES_LEASE_S
 
 POLL_INTERVAL_S: Final = 2.0
 """How often draining nodes are polled, count and report. A running speaker also gets this long to change its rules."""
@@ -66,6 +66,11 @@ class PeerDrain(msgspec.Struct, gc=False):  # There may be one for each node and
     """Until when a faulty node gets UDP packets. That may end before TCP, since the node would swallow new flows too."""
     tcp_until: float = math.inf
     """Until when a faulty node gets TCP packets."""
+
+    @property
+    def udp_ends_at(self) -> float:
+        """When UDP begins to skip the node. Its rules, which send a new flow back, last only so long without a speaker."""
+        return min(self.udp_until, self.heard_at + RULES_LEASE_S)
 
     def follow_link(self, fault: DrainFault | None, *, reported_unreliable: bool) -> None:
         """Record whether the draining node's link flaps or loses packets. While it is unreachable, its last report counts."""

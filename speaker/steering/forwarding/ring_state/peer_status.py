@@ -21,7 +21,7 @@ from typing import Final
 from config.model import IPAddress, NodeName
 from speaker.decide.direct_return import Shares
 from speaker.decide.health import UNRELIABLE_LINK, Check, NodeHealth, Steers
-from speaker.decide.peer_table import Host, PeerTable
+from speaker.decide.peer_table import Host, PeerTable, PodSign, SpeakerState
 from speaker.decide.time_limits import FORWARD_TO_LOST_S
 from speaker.decide.world import World
 from speaker.steering.forwarding.model.draining import DrainFault
@@ -73,6 +73,14 @@ class PeerStatus:
     def has_outdated_rules(self, node: NodeName) -> bool:
         """Return whether a node has no speaker, or one that has yet to load its own rules."""
         return not self.has_speaker(node) or self._health(node).restart.loads_rules
+
+    def has_stopped(self, node: NodeName) -> bool:
+        """Return whether a node's host has outlasted its speaker, and no kubelet has reported that as a crash.
+
+        Its Pods and kube-proxy's rules may then be gone too.
+        """
+        row = self.table[node]
+        return row.speaker is SpeakerState.DEAD and row.host_outlasted_speaker and row.pod is not PodSign.CRASHED
 
     def may_answer(self, node: NodeName) -> bool:
         """Return whether a query to a node is worth sending: its speaker is reachable, and not known to lack forwarding."""

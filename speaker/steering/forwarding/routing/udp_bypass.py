@@ -6,7 +6,7 @@ therefore visits each draining node, and comes back if none knows it.
 Example: an IP has moved from node a to node b, and a's link then starts to lose packets. If b kept forwarding UDP to a, all new
 flows would suffer. If b skips a, only a's old flows break. So UDP skips every node that may not send a packet back:
 
-    on all ports   it has forwarding turned off, has failed, is shutting down, or has an unreliable link
+    on all ports   it has forwarding turned off, has failed or stopped, is shutting down, or has an unreliable link
     on one port    the port's Service is Local, and has no ready Pod there
     on port 53     it is merely suspected to have failed
 """
@@ -34,7 +34,7 @@ def udp_bypass(
         return NO_BYPASS
     skipped_on_all_ports = set(without_rules)
     for node, drain in rings.drains.items():
-        has_failed = now >= drain.udp_until  # It has a fault, and the grace period for a false alarm is over.
+        has_failed = now >= drain.udp_ends_at or peers.has_stopped(node)
         if has_failed or peers.table.is_shutting_down(node) or drain.has_unreliable_link:
             skipped_on_all_ports.add(node)
 
