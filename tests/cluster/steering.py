@@ -15,10 +15,10 @@ from lab.clients.kubectl import CommandError, custom_resource
 from lab.cluster.handle import Cluster
 from lab.harness.client import clean_for_s, requests_to
 from lab.harness.connections import Connection, Connections
-from lab.harness.site import load_balancer
+from lab.harness.site import load_balancer, usual_owner
 from lab.harness.traffic import Protocol, Target
 from lab.waiting import wait_for
-from tests.cluster.speakers import logs
+from tests.cluster.speakers import logs, wait_until_settled
 
 
 def rules(cluster: Cluster, node: str) -> str:
@@ -61,6 +61,14 @@ def owner(cluster: Cluster, ip: str, *, other_than: str = "") -> str:
     node = wait_for(found, f"an owner of {ip}", retry=CommandError)
     delete_untranslated_flows(cluster, node, ip)
     return node
+
+
+def lasting_owner(cluster: Cluster, ip: str) -> str:
+    """Like owner(), but never a node that only stands in for one that an earlier test has taken down."""
+    wait_until_settled(cluster)
+    usual = usual_owner(ip, cluster.nodes)
+    wait_for(lambda: owner(cluster, ip) == usual, f"{ip} to be on {usual}")
+    return usual
 
 
 def delete_untranslated_flows(cluster: Cluster, node: str, ip: str) -> None:

@@ -14,7 +14,7 @@ from lab.faults import model as faults
 from lab.harness import events
 from lab.waiting import wait_for
 from tests.cluster.services import DUAL_STACK_POOL, create_service, health, owner_of, resolve, unbroken_connections
-from tests.cluster.speakers import logs
+from tests.cluster.speakers import logs, wait_until_settled
 from tests.support.marks import long, recommended
 from tests.support.networks.wire import questions
 from tests.support.programs import ROOT
@@ -70,6 +70,7 @@ def rotate_the_memberlist_key(cluster: Cluster) -> None:
 
 def test_silence_and_a_carrier_flap_of_any_node_break_no_connection(cluster: Cluster) -> None:
     ip = cluster.external_ip("web")
+    wait_until_settled(cluster)
     owner = owner_of(cluster, ip)
     other = next(node for node in cluster.nodes if node != owner)
     deaths = logs(cluster).count("member_dead")
@@ -88,6 +89,7 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
     cluster.kubectl("delete", "bgppeer/r2", "-n", SYSTEM)
     ip, (routed,) = cluster.external_ip("web"), create_service(cluster, "forwarded", "routed")
     wait_for(lambda: len(bird.kernel().get(f"{routed}/32", ())) == 3, "three next hops", retry=CommandError)
+    wait_until_settled(cluster)
     owner = owner_of(cluster, ip)
 
     with unbroken_connections(cluster, ip):
@@ -109,6 +111,7 @@ def test_key_rotation_is_hitless_and_forwarding_failure_moves_ips(cluster: Clust
         assert "NotForwarding" in cluster.lbctl("explain", "svc/web").stdout
         selector = f"--field-selector=reason=NodeUnhealthy,involvedObject.name={owner}"
         wait_for(lambda: "NotForwarding" in cluster.kubectl("get", "events", selector), "the Event", retry=CommandError)
+    wait_until_settled(cluster)
     assert owner_of(cluster, ip) == owner
 
 
@@ -147,6 +150,7 @@ def test_an_ip_leaves_a_node_whose_kube_proxy_hangs_while_pods_are_replaced(clus
         events.update(cluster, "web")
         wait_moved(cluster, ip, owner)
         wait_for(lambda: "KubeProxyFailing" in health(cluster)[owner], "the reason")
+    wait_until_settled(cluster)
     assert owner_of(cluster, ip) == owner
 
 

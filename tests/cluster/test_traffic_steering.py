@@ -27,6 +27,7 @@ from tests.cluster.steering import (
     event,
     expose,
     handles,
+    lasting_owner,
     lease_s,
     owner,
     rules,
@@ -44,7 +45,7 @@ CURL = ("curl", "--silent", "--noproxy", "*", "--max-time", "1")
 @recommended
 def test_a_planned_move_its_return_and_a_pause_break_nothing_and_forwarding_needs_no_commits(cluster: Cluster) -> None:
     ip = cluster.external_ip("web")
-    first = owner(cluster, ip)
+    first = lasting_owner(cluster, ip)
     with connections(cluster, ip) as held:
         held.open(20)
         wait_for(lambda: "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout, "the count")
@@ -72,7 +73,7 @@ def test_a_planned_move_its_return_and_a_pause_break_nothing_and_forwarding_need
 def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_before_kube_proxy_none(cluster: Cluster) -> None:
     ip, local = cluster.external_ip("web"), expose(cluster, "local", externalTrafficPolicy="Local")
     closed = expose(cluster, "closed", loadBalancerSourceRanges=["192.0.2.0/24"])
-    victim = owner(cluster, ip)
+    victim = lasting_owner(cluster, ip)
     owner(cluster, local)
     others = (expose(cluster, f"other-{n}") for n in range(30))
     elsewhere = next(one for one in others if owner(cluster, one) != victim)
