@@ -13,9 +13,11 @@ from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.harness.client import requests_to
+from lab.harness.site import usual_owner
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
+from tests.cluster.services import resolve
 from tests.cluster.speakers import logs
 from tests.cluster.steering import (
     HeldConnections,
@@ -37,6 +39,12 @@ pytestmark = pytest.mark.usefixtures("no_steering_errors")
 ANNOTATED = {DIRECT_RETURN: "true"}
 
 
+def lasting_owner(cluster: Cluster, ip: str) -> str:
+    """Wait for the usual owner. After a boot in an earlier test, or a false alarm, another node stands in for a while."""
+    wait_for(lambda: resolve(cluster, ip) == usual_owner(ip, cluster.nodes), f"the usual owner of {ip}", retry=CommandError)
+    return owner(cluster, ip)
+
+
 def wait_until_served_by(cluster: Cluster, ip: str, nodes: set[str], held: HeldConnections | None = None) -> None:
     """Meanwhile none of the held connections may break."""
 
@@ -51,7 +59,7 @@ def wait_until_served_by(cluster: Cluster, ip: str, nodes: set[str], held: HeldC
 @recommended
 def test_all_nodes_serve_and_only_a_dead_nodes_connections_break(cluster: Cluster) -> None:
     ip, everyone = expose(cluster, "shared", externalTrafficPolicy="Local"), set(cluster.nodes)
-    victim = owner(cluster, ip)
+    victim = lasting_owner(cluster, ip)
     with connections(cluster, ip) as held:
         assert set(held.open(10)) == {victim}
         cluster.kubectl("annotate", "service/shared", f"{DIRECT_RETURN}=true")
@@ -107,14 +115,14 @@ def test_a_killed_speaker_a_rollout_maintenance_and_a_pause_break_nothing(cluste
 
 def test_without_steering_one_node_serves_and_an_event_and_explain_say_why(cluster: Cluster) -> None:
     ip = expose(cluster, "shared", ANNOTATED, externalTrafficPolicy="Local")
-    wait_until_served_by(cluster, ip, {owner(cluster, ip)})
+    wait_until_served_by(cluster, ip, {lasting_owner(cluster, ip)})
     event(cluster, "DirectServerReturnUnavailable", "traffic steering is off")
     assert "traffic steering is off" in cluster.lbctl("explain", "svc/shared").stdout
 
 
 def test_a_local_ip_returns_to_a_node_only_when_its_kube_proxy_serves_the_pod(cluster: Cluster) -> None:
     ip = expose(cluster, "local", externalTrafficPolicy="Local")
-    first = owner(cluster, ip)
+    first = lasting_owner(cluster, ip)
     (pod,) = cluster.kubectl("get", "pods", "-l", "app=web", f"--field-selector=spec.nodeName={first}", "-o", "name").split()
     kubelet, proxy = cluster.component(first, "kubelet"), cluster.component(first, "kube-proxy")
     health = f"http://{cluster.topology.machine(first).ip}:{cluster.get('service/local')['spec']['healthCheckNodePort']}/"

@@ -15,7 +15,7 @@ from lab.cluster.cni import VXLAN_MTU
 from lab.cluster.handle import INGRESS_MANIFEST
 from lab.harness import events, policies, workloads
 from lab.harness.client import Client, clean_for_s
-from lab.harness.site import load_balancer
+from lab.harness.site import load_balancer, usual_owner
 from lab.harness.testbed import TWO_TIERS, Testbed
 from lab.network.setns import inside
 from lab.network.topology import API_PORT, CLIENT, Cni
@@ -124,13 +124,19 @@ def paths_to_echo(site, victim):
 
 
 def announcer_of(cluster, ip):
-    """Return the node that answers ARP, although no connection to the IP succeeds."""
+    """Return the IP's usual owner once it answers ARP, although no connection to the IP succeeds.
+
+    After a boot in an earlier test, or a false alarm, another node stands in for a while. The IP would not return to that one.
+    """
+    usual = usual_owner(ip, cluster.nodes)
 
     def resolve():
+        cluster.ip(CLIENT, f"neighbour flush to {ip}")
         cluster.curl(ip, PORT)
         return cluster.announcer(ip)
 
-    return wait_for(resolve, f"an owner of {ip}")
+    wait_for(lambda: resolve() == usual, f"{usual} to announce {ip}")
+    return usual
 
 
 def test_forbidden_connections_stay_forbidden_through_a_move_a_failover_and_a_reboot(site):
