@@ -80,6 +80,7 @@ def test_with_two_controllers_only_an_unannounced_service_fires_an_alert(cluster
     cluster.kubectl("delete", "service/without-pods")
     wait_for(lambda: not firing(cluster, tmp_path), "no alert", retry=CommandError)
     cluster.kubectl(*scale, "--replicas=1")
+    cluster.wait_for_pods(SYSTEM)  # A stopping Pod is still Ready, so the next test would not wait for its end.
     cluster.kubectl("delete", "--ignore-not-found", "-f", MONITORING / "access.yaml")
 
 
