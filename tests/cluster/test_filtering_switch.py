@@ -33,7 +33,7 @@ from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
 from tests.cluster.gateways import change_default_routes, default_routes
-from tests.cluster.steering import wait_for_profile
+from tests.cluster.steering import delete_untranslated_flows, wait_for_profile
 from tests.support.marks import LONG, long
 from tools.release.chart import CHART
 from tools.release.product import product
@@ -76,6 +76,8 @@ class FilteredSite(Cluster):
         self.configure([custom_resource("IPAddressPool", "all", addresses=[str(pool) for pool in POOLS])])
         self.advertise()
         self.wait_until_calm()
+        for ip in self.shared_ips():
+            delete_untranslated_flows(self.cluster, VICTIM, ip)
         self.inspect("install")
 
     def advertise(self):
