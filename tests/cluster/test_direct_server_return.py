@@ -13,11 +13,9 @@ from lab.cluster.handle import SYSTEM, Cluster
 from lab.faults import model as faults
 from lab.harness import events
 from lab.harness.client import requests_to
-from lab.harness.site import usual_owner
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
-from tests.cluster.services import resolve
 from tests.cluster.speakers import logs
 from tests.cluster.steering import (
     HeldConnections,
@@ -27,6 +25,7 @@ from tests.cluster.steering import (
     event,
     expose,
     handles,
+    lasting_owner,
     owner,
     rules,
     wait_for_profile,
@@ -37,12 +36,6 @@ from tests.support.marks import long, recommended
 
 pytestmark = pytest.mark.usefixtures("no_steering_errors")
 ANNOTATED = {DIRECT_RETURN: "true"}
-
-
-def lasting_owner(cluster: Cluster, ip: str) -> str:
-    """Wait for the usual owner. After a boot in an earlier test, or a false alarm, another node stands in for a while."""
-    wait_for(lambda: resolve(cluster, ip) == usual_owner(ip, cluster.nodes), f"the usual owner of {ip}", retry=CommandError)
-    return owner(cluster, ip)
 
 
 def wait_until_served_by(cluster: Cluster, ip: str, nodes: set[str], held: HeldConnections | None = None) -> None:
