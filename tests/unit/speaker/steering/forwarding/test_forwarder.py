@@ -16,7 +16,7 @@ from speaker.decide.direct_return import Shares
 from speaker.decide.health import UNRELIABLE_LINK, Check, Fault, NodeHealth, Steers
 from speaker.decide.peer_table import PeerEvent
 from speaker.decide.plan import Plan, decide
-from speaker.decide.time_limits import FORWARD_TO_LOST_S, PATIENCE_S
+from speaker.decide.time_limits import FORWARD_TO_LOST_S, PATIENCE_S, RULES_LEASE_S
 from speaker.decide.world import Link, TrafficPolicy
 from speaker.decide.world import Node as KubernetesNode
 from speaker.gossip.ring_messages import RingAnswer, RingQuery
