@@ -58,6 +58,11 @@ async def test_a_pool_keeps_its_uid_whatever_happens_to_the_release(program, tmp
         for step in (upgrade, ("rollback", "lb", "1"), upgrade, without_the_entries, upgrade, uninstall, install, uninstall):
             run(program(), *step)
             assert uids() == first, step
+        if program is helm:  # The oldest Helm lacks the flag.
+            _, *annotate = code_block("reference/leftovers.md", "sh", "release-name").replace("\\", "").split()
+            run(binaries.install() / "kubectl", *(word.replace("NAME", "other") for word in annotate))
+            run(program(), "install", "other", CHART, f"--values={values}", "--take-ownership")
+            assert uids() == first
 
 
 def test_only_our_own_kinds_are_protected_from_argo_cd_and_flux():
