@@ -96,7 +96,7 @@ async def kill_owner(stage: Stage, index: int, service: str, address: str) -> No
     """Power off the owner of an IP under load and measure the outage. The node stays off.
 
     First the speakers must agree on the owner and the client must have its MAC address: a client that sent ARP during a
-    handover may keep the old owner until the next announcement.
+    planned move may keep the old owner until the next announcement.
     """
     before = await stage.settled_owner(service)
     pulled, gap = await outage(stage, address, before)

@@ -65,7 +65,7 @@ class AdvertiserLookup:
                 continue
             try:
                 advertisers = await self._read(keys)
-            except KubeError:  # The watches report the fault, and the handover has a time limit.
+            except KubeError:  # The watches report the fault, and the planned move has a time limit.
                 await asyncio.sleep(PAUSE_AFTER_ERROR_S)
                 continue
             for key in keys:

@@ -21,7 +21,7 @@ from speaker.decide import memo
 from speaker.decide.admission import Facts, admit_route
 from speaker.decide.health import Steers
 from speaker.decide.reason import Reason
-from speaker.decide.time_limits import HANDOVER_WAIT_S, READY_WAIT_S
+from speaker.decide.time_limits import PLANNED_MOVE_WAIT_S, READY_WAIT_S
 from speaker.decide.world import Service, World
 
 RULES_POLL_S: Final = 0.1
@@ -48,7 +48,7 @@ class RouteAdmission:
         self._proxy_gate = proxy_gate
         self._advertisers = advertisers
         self._now = asyncio.get_running_loop().time
-        self._handover_deadlines: dict[ServiceKey, float] = {}
+        self._planned_move_deadlines: dict[ServiceKey, float] = {}
         self._rules_deadlines: dict[ServiceKey, float] = {}
         self._memo_owner = object()  # Not `self`, which refers to the latest World and would keep it alive.
 
@@ -82,7 +82,7 @@ class RouteAdmission:
         if not wanted.offers:
             self.forget(service.key)
             return wanted
-        self._end_handover(service.key)
+        self._end_planned_move(service.key)
         if self._is_advertised(service.addresses[0], current, world):  # The traffic comes here anyway.
             return wanted
         return self._start(service, wanted, world)
@@ -98,12 +98,12 @@ class RouteAdmission:
         return advertised[ip]
 
     def forget(self, key: ServiceKey) -> None:
-        """Cancel a Service's waits for forwarding rules and for a route handover."""
+        """Cancel a Service's waits for forwarding rules and for a route's planned move."""
         self._rules_deadlines.pop(key, None)
-        self._end_handover(key)
+        self._end_planned_move(key)
 
-    def _end_handover(self, key: ServiceKey) -> None:
-        self._handover_deadlines.pop(key, None)
+    def _end_planned_move(self, key: ServiceKey) -> None:
+        self._planned_move_deadlines.pop(key, None)
         self._advertisers.forget(key)
 
     def _start(self, service: Service, wanted: BgpDecision, world: World) -> BgpDecision:
@@ -138,7 +138,7 @@ class RouteAdmission:
     def _continue(self, service: Service, before: BgpDecision, wanted: BgpDecision, world: World) -> BgpDecision:
         """Decide on a Service that is advertised: return `wanted`, or the routes of `before` while the withdrawal must wait."""
         now = self._now()
-        deadline = self._handover_deadlines.get(service.key, now + HANDOVER_WAIT_S)
+        deadline = self._planned_move_deadlines.get(service.key, now + PLANNED_MOVE_WAIT_S)
         successor = None
         if service.health_port and world.me in service.ready_nodes:  # Only a Local Service with an endpoint here awaits one.
             successor = successors.awaited(service, before, wanted, world, self._advertisers.answer(service.key))
@@ -154,7 +154,7 @@ class RouteAdmission:
             self.forget(service.key)
             return wanted
         if verdict.reason is Reason.WAITING_FOR_SUCCESSOR:
-            self._handover_deadlines[service.key] = deadline
+            self._planned_move_deadlines[service.key] = deadline
             self._advertisers.ask(service)
         assert verdict.wake_at is not None, "every wait has a limit"
         self._admission.recheck(service.addresses[0], verdict.wake_at)

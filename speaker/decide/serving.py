@@ -1,7 +1,7 @@
 """Says whether a node can serve an IP: whether traffic that arrives there reaches a Pod.
 
 That is a fact about the node. Whether it *may* announce the IP is a matter of configuration (election.py), and an excluded node
-goes on serving during a handover.
+goes on serving during a planned move.
 """
 
 from __future__ import annotations

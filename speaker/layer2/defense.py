@@ -1,6 +1,6 @@
 """Defends owned IPs against claims by other hosts (RFC 5227 section 2.4). No I/O; ownership.py drives it.
 
-Usually the claimant is the new owner in a handover that this node has not learned of yet. So a claim first waits for SETTLE_S.
+Usually the claimant is the new owner in a planned move that this node has not learned of yet. So a claim waits for SETTLE_S.
 If this node then still owns the IP, two independent things follow. Both depend on who the claimant is:
 
     claimant                     1. the IP is announced again    2. the conflict is reported
@@ -8,7 +8,7 @@ If this node then still owns the IP, two independent things follow. Both depend 
     another speaker              at most every 10 s              the same
     an unknown host              at most every 10 s              if it is still unknown 5 s later
 
-Between members the election decides: the winner announces again and the other stops replying (handover.py). Against any other
+Between members the election decides: the winner announces again, the other stops replying (planned_moves.py). Against any other
 host, the limit keeps the two from flooding the network. Only an operator can end such a conflict, hence the report.
 
 Speakers know each other by the MAC addresses that they publish. MetalLB's speakers publish none. So while one is a member or
@@ -27,7 +27,7 @@ from speaker.decide.world import Speakers
 
 # When a claim counts
 SETTLE_S = 0.25
-"""How long a claim is ignored at first; this node learns of a handover sooner than that."""
+"""How long a claim is ignored at first; this node learns of a planned move sooner than that."""
 _RECENT_S = 2 * SETTLE_S
 """The age up to which a claim counts as recent: it has just outlasted SETTLE_S."""
 

@@ -1,8 +1,8 @@
 """The IPs that this node owns in layer 2 mode: takes them over, hands them over and defends them.
 
 reconcile.py passes in the changes from each batch of decisions. In between, received frames and one shared timer drive
-handover.py, defense.py and gossip/sticky.py, and the engine applies their effects. This module runs no election and does not
-write to the API server: the reconcile loop collects its conflict reports.
+planned_moves.py, defense.py and gossip/sticky.py, and the engine applies their effects. This module runs no election and does
+not write to the API server: the reconcile loop collects its conflict reports.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from speaker.gossip.membership import Membership
 from speaker.gossip.sticky import StickyTable
 from speaker.layer2.arp_budget import ArpBudget
 from speaker.layer2.defense import ConflictReport, Defend, Defense
-from speaker.layer2.handover import WAIT_S, Cause, Handover, Release
+from speaker.layer2.planned_moves import WAIT_S, Cause, PlannedMoves, Release
 from speaker.layer2.responder import engine
 from speaker.layer2.responder.engine import ResponderEngine
 from speaker.layer2.responder.state_machine import Claimed
@@ -41,7 +41,7 @@ class SpeakerSource(Protocol):
 
 
 class OwnershipCounters(engine.FrameCounters, Protocol):
-    """Per-IP counters of frames, conflicts and handovers."""
+    """Per-IP counters of frames, conflicts and planned moves."""
 
     def foreign_claims(self, address: IPAddress, count: int) -> None:
         """Count claims of an owned IP by a foreign host."""
@@ -108,11 +108,11 @@ class Ownership:
             budget=budget,
             repeat_s=repeat_s,
         )
-        self.handover = Handover(self._is_starting)
+        self.planned_moves = PlannedMoves(self._is_starting)
         self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
-            moves.attach(self.handover, self._engine.send_held)
+            moves.attach(self.planned_moves, self._engine.send_held)
         self._handed_over = asyncio.Event()
         self.defense = Defense(sticky_table.me)
         self._healed_partitions = 0
@@ -130,11 +130,11 @@ class Ownership:
 
     def settled(self) -> frozenset[IPAddress]:
         """Return the IPs that this node announces, without those that are moving to another node."""
-        return frozenset(self._engine.owned().keys() - self.handover.successors.keys())
+        return frozenset(self._engine.owned().keys() - self.planned_moves.successors.keys())
 
     def announced_on(self, interface: InterfaceName) -> Iterable[IPAddress]:
         """Return the IPs whose traffic should come to an interface now."""
-        return (address for address in self._engine.active_on(interface) if address not in self.handover)
+        return (address for address in self._engine.active_on(interface) if address not in self.planned_moves)
 
     def answered_on(self, interface: InterfaceName) -> list[IPAddress]:
         """Return the IPs for which an interface replies, including those that their successor has yet to announce."""
@@ -165,27 +165,27 @@ class Ownership:
     ) -> None:
         """Start or stop announcing the `touched` IPs, as their elections demand.
 
-        `successors` names the new owners of those that move. The `patient` IPs still work here, so their handover may be slow.
+        `successors` names the new owners of those that move. The `patient` IPs still work here, so their move may be slow.
         `sticky` are the decisions, changed or not, of sticky elections, in which an IP stays on its current node.
         """
         owned = self._engine.owned()
         changes: dict[IPAddress, frozenset[InterfaceName]] = {}
-        handovers: dict[IPAddress, NodeName] = {}
+        moving: dict[IPAddress, NodeName] = {}
         for address in touched:
             interfaces = self._plan.interfaces_of(address)
             if not interfaces and address in owned and address in successors:
-                handovers[address] = successors[address]
-            elif interfaces != owned.get(address, frozenset()) or address in self.handover:
+                moving[address] = successors[address]
+            elif interfaces != owned.get(address, frozenset()) or address in self.planned_moves:
                 changes[address] = interfaces
-        if changes or handovers:
-            self._change(changes, handovers, patient)
+        if changes or moving:
+            self._change(changes, moving, patient)
         if sticky:
             self._update_sticky(sticky)
 
     def _change(
         self,
         changes: Mapping[IPAddress, frozenset[InterfaceName]],
-        handovers: Mapping[IPAddress, NodeName],
+        moving: Mapping[IPAddress, NodeName],
         patient: AbstractSet[IPAddress],
     ) -> None:
         """Start and stop answering ARP and NDP for IPs.
@@ -193,30 +193,30 @@ class Ownership:
         One that moves to another node is answered until that node announces it.
         """
         now = self._loop.time()
-        reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self.handover]
-        self.handover.cancel(changes)
+        reclaimed = [address for address, interfaces in changes.items() if interfaces and address in self.planned_moves]
+        self.planned_moves.cancel(changes)
         if changes:
             self._engine.own(changes)
         if reclaimed:
             self._engine.announce(reclaimed)
-        lost = handovers.keys() | {address for address, interfaces in changes.items() if not interfaces}
+        lost = moving.keys() | {address for address, interfaces in changes.items() if not interfaces}
         self.defense.forget(lost)
         self._defend(now)
-        if handovers:
-            self._start_handover(handovers, patient)
+        if moving:
+            self._start_planned_moves(moving, patient)
 
-    def _start_handover(self, successors: Mapping[IPAddress, NodeName], patient: AbstractSet[IPAddress]) -> None:
+    def _start_planned_moves(self, successors: Mapping[IPAddress, NodeName], patient: AbstractSet[IPAddress]) -> None:
         self._engine.stop_announcing(successors)
-        self._release(self.handover.begin(successors, self._loop.time(), patient))
-        self._wake_for_handovers()
+        self._release(self.planned_moves.begin(successors, self._loop.time(), patient))
+        self._wake_for_planned_moves()
 
     def _is_starting(self, node: NodeName) -> bool:
         health = self._gossip.speakers.health.get(node)
         return health is not None and health.restart.loads_rules
 
-    def _wake_for_handovers(self) -> None:
-        if self.handover:
-            self._timer.no_later_than(self.handover.wake_at())
+    def _wake_for_planned_moves(self) -> None:
+        if self.planned_moves:
+            self._timer.no_later_than(self.planned_moves.wake_at())
             self._timer.no_later_than(self._loop.time() + WAIT_S)
 
     def _remind_successors(self) -> None:
@@ -225,10 +225,10 @@ class Ownership:
         After a partition, a silent successor may not know that this node has announced its IPs.
         """
         if self._memberlist is not None:
-            for node in sorted(set(self.handover.successors.values())):
+            for node in sorted(set(self.planned_moves.successors.values())):
                 self._memberlist.send_info(node)
 
-    async def hand_over(self, successors: Mapping[IPAddress, NodeName]) -> None:
+    async def move_away(self, successors: Mapping[IPAddress, NodeName]) -> None:
         """Wait until other nodes have announced these IPs. The caller limits the time.
 
         This node goes on replying for its other IPs until close().
@@ -236,8 +236,8 @@ class Ownership:
         self._handed_over.clear()
         owned = self._engine.owned()
         leaving = {address: successor for address, successor in successors.items() if address in owned}
-        self._start_handover({**leaving, **self.handover.successors}, patient=leaving.keys())
-        if self.handover:
+        self._start_planned_moves({**leaving, **self.planned_moves.successors}, patient=leaving.keys())
+        if self.planned_moves:
             await self._handed_over.wait()
 
     def close(self) -> None:
@@ -259,7 +259,7 @@ class Ownership:
             self._reannounce_timer.no_later_than(self._loop.time() + REANNOUNCE_AFTER_S)
 
     def _reannounce(self) -> None:
-        staying = [address for address in self._engine.owned() if address not in self.handover]
+        staying = [address for address in self._engine.owned() if address not in self.planned_moves]
         self._engine.announce(staying)  # With all rounds: a client that misses a single frame would stay with the other side.
 
     def _before_announcing(self, addresses: Collection[IPAddress]) -> None:
@@ -269,10 +269,10 @@ class Ownership:
     def on_claim(self, claimed: Claimed) -> None:
         """Process another host's ARP or NDP claim to one of this node's IPs: it completes a planned move, or is a conflict."""
         now, speakers = self._loop.time(), self._gossip.speakers
-        disputed = claimed.address not in self.handover
+        disputed = claimed.address not in self.planned_moves
         by = speakers.node_of.get(claimed.mac)
         if claimed.to_all:  # A unicast reply may come from the previous owner, in response to our announcement.
-            self._release(self.handover.announced(claimed.address, now, by))
+            self._release(self.planned_moves.announced(claimed.address, now, by))
         if disputed:
             if by is not None and self._moves is not None:
                 self._moves.claimed(claimed.address, by)
@@ -308,7 +308,7 @@ class Ownership:
                 cause=release.cause.value,
                 waited_s=round(release.waited_s, 4),
             )
-        if not self.handover:
+        if not self.planned_moves:
             self._handed_over.set()
 
     def _update_sticky(self, sticky: Sequence[Decision]) -> None:
@@ -330,7 +330,7 @@ class Ownership:
         """Run the timers of all state machines."""
         now = self._loop.time()
         self._remind_successors()
-        self._release(self.handover.tick(now))
+        self._release(self.planned_moves.tick(now))
         self.observe_speakers(self._gossip.speakers)
         # These sticky IPs have preferred this node for long enough. Claim those that still do.
         if settled := self.sticky_table.settled(now):
@@ -340,5 +340,5 @@ class Ownership:
                 if decision.preferred == self.sticky_table.me
             }
             self._claim_sticky([address for address in settled if address in preferred])
-        self._wake_for_handovers()
+        self._wake_for_planned_moves()
         self._timer.no_later_than(self.sticky_table.wake_at())

@@ -1,7 +1,7 @@
 """Records how long each IP went unanswered when it moved to or from this node.
 
 metrics.py reports the phases of a takeover, and /status shows the result for `lbctl events` and the dashboard. In a planned
-handover this node answers until the next one has announced the IP, so the outage is 0. Times are passed in.
+planned move this node answers until the next one has announced the IP, so the outage is 0. Times are passed in.
 """
 
 from __future__ import annotations

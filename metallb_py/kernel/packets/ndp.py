@@ -208,7 +208,7 @@ def announcement(mac: bytes, source: bytes, address: IPv6Address) -> bytes:
 def reply_to(request: Solicitation, mac: bytes, source: bytes) -> bytes:
     """Return the unicast reply to a solicitation that is not a DAD probe.
 
-    Unsolicited advertisements set the Override flag and solicited ones do not: during a handover two nodes may reply, and the
+    Unsolicited advertisements set the Override flag and solicited ones do not: in a planned move two nodes may reply, and the
     new owner's announcement must win (RFC 4861 section 7.2.4 requires the same of a proxy).
     """
     return _framed(mac, source, request.sender_mac, request.source, _advertise(mac, request.target, SOLICITED))

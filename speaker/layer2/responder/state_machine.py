@@ -80,7 +80,7 @@ class SendFrame(msgspec.Struct, frozen=True):
 class Claimed(msgspec.Struct, frozen=True):
     """Effect: a host with another MAC address (6 bytes) claims an owned IP.
 
-    `to_all` is set for a broadcast or multicast. A unicast claim can be harmless: in a handover,
+    `to_all` is set for a broadcast or multicast. A unicast claim can be harmless: in a planned move,
     the previous owner replies to this node's first announcement.
     """
 

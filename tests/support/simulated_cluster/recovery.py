@@ -32,7 +32,7 @@ async def check(cluster: Cluster, clients: Clients, at: float) -> list[Finding]:
         findings += _check_requests(clients, service, None, at)
 
     replies = await _ask(clients, [service for service in reachable if service.pool.router is None])
-    # In a handover both nodes reply for a moment, and one is due just now: a hold-down lasts as long as the recovery may.
+    # In a planned move both nodes reply for a moment, and one is due just now: a hold-down lasts as long as the recovery may.
     contested = [service for service, owners in replies.items() if any(len(set(nodes)) > 1 for nodes in owners.values())]
     if contested:
         replies |= await _ask(clients, contested)

@@ -73,7 +73,7 @@ def test_an_arp_reply_to_a_node_in_the_subnet_refutes_that_warning(capsys: Captu
         ({"seconds_ago": 1800.0}, (0, [], ["LB020"])),
         ({"foreign": False}, (0, [], [])),
     ],
-    ids=["just now", "long ago", "in a handover"],
+    ids=["just now", "long ago", "in a planned move"],
 )
 def test_a_conflict_that_a_speaker_has_seen_is_a_finding(claim: Object, expected: Any, capsys: Capture) -> None:
     owner = speaker("n1", announcing=True, winner="n1", addresses=[ADDRESS]) | view("alive", "alive", "alive")

@@ -32,7 +32,7 @@ def test_ip_without_lost_owner_has_no_outage() -> None:
     assert outages.report() == []
 
 
-def test_handover_has_no_outage() -> None:
+def test_planned_move_has_no_outage() -> None:
     outages = Outages()
     outages.handed_over(ONE, wall_clock=1.0)
     assert as_document(outages.report()) == [{"address": "192.0.2.1", "announced_at": 1.0, "outage_s": 0.0}]

@@ -271,7 +271,7 @@ async def test_the_status_shows_nodes_links_and_decisions(stage: Stage) -> None:
     }
 
 
-# Handover
+# Planned moves
 
 
 def address_of(winner: str) -> str:
@@ -303,7 +303,7 @@ def asked(address: str) -> bytes:
     return bytes(ethernet / ARP(op=1, hwsrc="02:00:00:00:00:cc", psrc="192.0.2.254", pdst=address))
 
 
-async def test_handover_replies_until_successor_announces(stage: Stage) -> None:
+async def test_planned_move_replies_until_successor_announces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     decision = stage.reconciler.plan.decisions[WEB]
     assert (decision.announce, decision.winner) == (None, "b")
@@ -321,7 +321,7 @@ async def test_handover_replies_until_successor_announces(stage: Stage) -> None:
     assert stage.sent_frames() == []
 
 
-async def test_cancelled_handover_reannounces(stage: Stage) -> None:
+async def test_cancelled_planned_move_reannounces(stage: Stage) -> None:
     address = await a_moving_address(stage)
     stage.members = nodes("a")
     stage.dirty.set()
@@ -330,7 +330,7 @@ async def test_cancelled_handover_reannounces(stage: Stage) -> None:
     assert stage.sent_frames() == [(1, address), (2, address)]
 
 
-async def test_service_deletion_during_handover_withdraws_at_once(stage: Stage) -> None:
+async def test_service_deletion_during_planned_move_withdraws_at_once(stage: Stage) -> None:
     await a_moving_address(stage)
     stage.delete(stage.stores.services, WEB)
     await until(lambda: not stage.ownership.owned(), "silence")
@@ -352,8 +352,8 @@ async def test_shutdown_hands_over_and_stops_deciding(stage: Stage) -> None:
     stage.sync()
     await stage.settled()
     stage.sent_frames()
-    leaving = asyncio.create_task(stage.reconciler.hand_over_all())
-    await until(lambda: stage.reconciler.report().plan.handover == {moved: "b"}, "the handover")
+    leaving = asyncio.create_task(stage.reconciler.move_all_away())
+    await until(lambda: stage.reconciler.report().plan.handover == {moved: "b"}, "the planned move")
     stage.members = nodes("a")
     stage.dirty.set()
     wire = stage.wires.open["eth0"]
@@ -369,7 +369,7 @@ async def test_shutdown_without_successor_does_not_wait(stage: Stage) -> None:
     stage.put(service("web", "192.0.2.10"), endpoints("b"))
     stage.sync()
     await stage.settled()
-    await stage.reconciler.hand_over_all()
+    await stage.reconciler.move_all_away()
     assert stage.ownership.owned() == {ip_address("192.0.2.10"): {"eth0"}}, "answered until the engine is closed"
 
 

@@ -8,7 +8,7 @@ A speaker that has just started has no such record. So for the IPs that it wins 
 from __future__ import annotations
 
 from config.model import IPAddress, NodeName
-from speaker.decide.time_limits import HANDOVER_WAIT_S
+from speaker.decide.time_limits import PLANNED_MOVE_WAIT_S
 
 
 class Owners:
@@ -45,11 +45,11 @@ class Owners:
             self.unsurveyed.discard(address)
 
     def may_still_announce(self, address: IPAddress, now: float) -> set[NodeName]:
-        """Return the IP's previous owner while the handover may still be in progress; otherwise an empty set."""
+        """Return the IP's previous owner while the planned move may still be in progress; otherwise an empty set."""
         if address not in self._previous:
             return set()
         node, left_at = self._previous[address]
-        return {node} if now - left_at < HANDOVER_WAIT_S else set()
+        return {node} if now - left_at < PLANNED_MOVE_WAIT_S else set()
 
     def forget(self, address: IPAddress) -> None:
         """Drop an IP that is no longer announced in layer 2."""

@@ -288,7 +288,7 @@ async def test_foreign_claim_is_forwarded(bench: Bench) -> None:
     assert bench.claims == [Claimed(ETH0, VIP, OTHER_MAC)]
 
 
-async def test_handover_replies_without_announcing(bench: Bench) -> None:
+async def test_planned_move_replies_without_announcing(bench: Bench) -> None:
     wire = bench.wires.open["eth0"]
     bench.engine.own({VIP: frozenset({ETH0})})
     wire.said()

@@ -401,10 +401,10 @@ def test_claim_of_unowned_ip_is_ignored() -> None:
     assert responder.receive(ETH0, ArpReply(OTHER_MAC, VIP.packed)) == []
 
 
-# Handover
+# Planned moves
 
 
-def test_handover_replies_without_announcing() -> None:
+def test_planned_move_replies_without_announcing() -> None:
     responder = a_responder()
     responder.own(owning(), 0.0)
     assert responder.stop_announcing(frozenset({VIP}), 0.5) == []
@@ -415,7 +415,7 @@ def test_handover_replies_without_announcing() -> None:
     assert len(responder.receive(*asked(sender_mac=bytes.fromhex("0200000000bb")))) == 1
 
 
-def test_owning_again_cancels_handover() -> None:
+def test_owning_again_cancels_planned_move() -> None:
     responder = a_responder()
     responder.own(owning(), 0.0)
     responder.stop_announcing(frozenset({VIP}), 0.5)

@@ -30,7 +30,7 @@ TWO_RESPONDERS_S = 0.5
 
 # tests/cluster/test_helm.py and test_rolling_updates.py cover rollouts in every run.
 @pytest.mark.parametrize("move", [pytest.param(one, marks=long if "rolling" in one else ()) for one in planned_moves.MOVES])
-async def test_handover_loses_no_http_or_arp_request(lab: Lab, move: str) -> None:
+async def test_planned_move_loses_no_http_or_arp_request(lab: Lab, move: str) -> None:
     async with Stage.set(lab.paths) as stage:
         await stage.until_healthy()
         found = await planned_moves.once(stage, 1, move)

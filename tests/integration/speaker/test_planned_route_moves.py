@@ -20,7 +20,7 @@ from tests.support.controller.cluster import a_cluster
 pytestmark = pytest.mark.needs("root")
 NODE_IPS = {"a": "127.0.0.2", "b": "127.0.0.3"}
 HEALTH_PORT = 30500
-HANDOVER_WAIT = "speaker.admission.routes.HANDOVER_WAIT_S"
+PLANNED_MOVE_WAIT = "speaker.admission.routes.PLANNED_MOVE_WAIT_S"
 PROXY_WAIT = "speaker.admission.proxy_gate.READY_WAIT_S"
 
 
@@ -70,7 +70,7 @@ class Site:
         decisions = self.speakers[node].bgp.announcer.table.decisions
         await until(lambda: decisions["default/web"].reason is reason, f"{reason} on {node}", retry=KeyError)
 
-    async def handover_pending(self):
+    async def planned_move_pending(self):
         await self.waits("a", Reason.WAITING_FOR_SUCCESSOR)
         await self.waits("b", Reason.WAITING_FOR_KUBE_PROXY)
         await self.advertised_by("a")
@@ -78,7 +78,7 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
-    for limit in (HANDOVER_WAIT, PROXY_WAIT):
+    for limit in (PLANNED_MOVE_WAIT, PROXY_WAIT):
         monkeypatch.setattr(limit, 600)
     async with a_cluster(tmp_path) as cluster:
         site = Site(cluster)
@@ -110,7 +110,7 @@ async def speakers(site):
 async def test_a_route_moves_only_when_the_new_node_serves_or_the_old_one_cannot(site, ending):
     async with speakers(site):
         await site.pods(a="terminating", b="ready")
-        await site.handover_pending()
+        await site.planned_move_pending()
         if ending == "kube-proxy is ready":
             site.proxy_ready = True
         else:
@@ -118,7 +118,7 @@ async def test_a_route_moves_only_when_the_new_node_serves_or_the_old_one_cannot
         await site.advertised_by("b")
 
 
-@pytest.mark.parametrize(("limit", "advertisers"), [(PROXY_WAIT, ["b"]), (HANDOVER_WAIT, [])])
+@pytest.mark.parametrize(("limit", "advertisers"), [(PROXY_WAIT, ["b"]), (PLANNED_MOVE_WAIT, [])])
 async def test_each_wait_has_a_limit(site, monkeypatch, limit, advertisers):
     monkeypatch.setattr(limit, 0.3)
     async with speakers(site):
@@ -143,7 +143,7 @@ async def test_maintenance_names_a_kept_service_and_hands_it_over_after_the_drai
         assert await lbctl(*command) == 0
         assert "keeps what no other node can serve: default/web" in capsys.readouterr().out
         await site.pods(a="terminating", b="ready")
-        await site.handover_pending()
+        await site.planned_move_pending()
         await site.nothing_kept()
         site.proxy_ready = True
         assert await lbctl(*command) == 0

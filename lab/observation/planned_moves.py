@@ -1,4 +1,4 @@
-"""Reconstructs an IP's handovers from a capture on the client: announcements, replies and unanswered ARP requests.
+"""Reconstructs an IP's planned moves from a capture on the client: announcements, replies and unanswered ARP requests.
 
 Pure, and independent of metallb-py's code.
 """
@@ -12,7 +12,7 @@ import msgspec
 from lab.observation.frames import Arp, Frame
 
 
-class Handover(msgspec.Struct, frozen=True, kw_only=True):
+class ObservedMove(msgspec.Struct, frozen=True, kw_only=True):
     """An address moved from one MAC address to another, which announced it by a gratuitous frame at `at`.
 
     `both_s` is how long after that frame the former owner still answered; 0 if it did not.
@@ -28,13 +28,13 @@ class OwnerHistory(msgspec.Struct, frozen=True, kw_only=True):
     """The owners of an IP. `unannounced` lists replies from hosts that neither announced it nor just lost it."""
 
     owner: str
-    moves: tuple[Handover, ...] = ()
+    moves: tuple[ObservedMove, ...] = ()
     unannounced: tuple[tuple[float, str], ...] = ()
 
 
 def owner_history(frames: Iterable[Frame], address: str, owner: str) -> OwnerHistory:
     """Follow an address from its first owner, by MAC address, through frames in order of time."""
-    moves: list[Handover] = []
+    moves: list[ObservedMove] = []
     unannounced: list[tuple[float, str]] = []
     for frame in frames:
         if frame.claims is None or frame.claims[0] != address:
@@ -43,7 +43,7 @@ def owner_history(frames: Iterable[Frame], address: str, owner: str) -> OwnerHis
         if mac == owner:
             continue
         if _announces(frame):
-            moves.append(Handover(at=frame.at, was=owner, now=mac))
+            moves.append(ObservedMove(at=frame.at, was=owner, now=mac))
             owner = mac
         elif moves and mac == moves[-1].was:
             moves[-1] = msgspec.structs.replace(moves[-1], both_s=frame.at - moves[-1].at)

@@ -1,5 +1,5 @@
 from lab.observation.frames import Arp, Frame, Ndp
-from lab.observation.handovers import Handover, OwnerHistory, arp_requests, owner_history, unanswered
+from lab.observation.planned_moves import ObservedMove, OwnerHistory, arp_requests, owner_history, unanswered
 
 VIP = "192.0.2.20"
 A, B, CLIENT = "02:00:00:00:00:0a", "02:00:00:00:00:0b", "02:00:00:00:00:0c"
@@ -26,13 +26,13 @@ def question(at: float, name: str = "198.18.0.1") -> Arp:
 
 def test_an_announcement_of_another_node_is_a_move() -> None:
     frames = [answer(1.0, A), announced(2.0, B), announced(3.1, B), answer(4.0, B), announced(5.0, A)]
-    moves = (Handover(at=2.0, was=A, now=B), Handover(at=5.0, was=B, now=A))
+    moves = (ObservedMove(at=2.0, was=A, now=B), ObservedMove(at=5.0, was=B, now=A))
     assert owner_history(frames, VIP, A) == OwnerHistory(owner=A, moves=moves)
 
 
 def test_overlap_lasts_until_the_old_owner_stops_replying() -> None:
     frames = [announced(2.0, B), answer(2.25, A), answer(2.5, A), answer(2.75, B)]
-    assert owner_history(frames, VIP, A) == OwnerHistory(owner=B, moves=(Handover(at=2.0, was=A, now=B, both_s=0.5),))
+    assert owner_history(frames, VIP, A) == OwnerHistory(owner=B, moves=(ObservedMove(at=2.0, was=A, now=B, both_s=0.5),))
 
 
 def test_reply_without_an_announcement_is_reported() -> None:
@@ -56,7 +56,7 @@ def test_neighbour_advertisements_count_as_announcements() -> None:
         link_address=B,
         override=True,
     )
-    assert owner_history([said], "2001:db8::1", A).moves == (Handover(at=1.0, was=A, now=B),)
+    assert owner_history([said], "2001:db8::1", A).moves == (ObservedMove(at=1.0, was=A, now=B),)
 
 
 def test_arp_reply_must_reach_the_requester() -> None:

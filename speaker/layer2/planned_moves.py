@@ -14,14 +14,14 @@ from enum import StrEnum
 import msgspec
 
 from config.model import IPAddress, NodeName
-from speaker.decide.time_limits import HANDOVER_WAIT_S, STARTING_WAIT_S
+from speaker.decide.time_limits import PLANNED_MOVE_WAIT_S, STARTING_WAIT_S
 
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""
-MAX_WAIT_S = HANDOVER_WAIT_S
+MAX_WAIT_S = PLANNED_MOVE_WAIT_S
 """The longest wait for all addresses given to one successor at once, however many."""
 EARLY_ANNOUNCEMENT_S = 1.0
-"""An announcement this shortly before the handover starts came from the successor, which learned of the move first."""
+"""An announcement this shortly before the planned move starts came from the successor, which learned of the move first."""
 
 
 class Cause(StrEnum):
@@ -40,13 +40,13 @@ class Release(msgspec.Struct, frozen=True):
     waited_s: float
 
 
-class _PendingHandover(msgspec.Struct, frozen=True):
+class _PendingMove(msgspec.Struct, frozen=True):
     to: NodeName
     at: float
     patient: bool
 
 
-class Handover:
+class PlannedMoves:
     """The state machine that keeps replying for an IP until its new owner has announced it.
 
     Call tick() at wake_at(). Times are seconds on a monotonic clock.
@@ -55,9 +55,10 @@ class Handover:
 
     def __init__(self, is_starting: Callable[[NodeName], bool] = lambda _: False) -> None:
         self._is_starting = is_starting
-        self._pending: dict[IPAddress, _PendingHandover] = {}
+        self._pending: dict[IPAddress, _PendingMove] = {}
         self._progress: dict[NodeName, float] = {}  # When each successor last announced an IP that it takes over.
-        self._announcements: dict[IPAddress, tuple[float, NodeName | None]] = {}  # Heard before a handover: when, and by whom.
+        # Heard before a planned move: when, and by whom.
+        self._announcements: dict[IPAddress, tuple[float, NodeName | None]] = {}
 
     def __contains__(self, address: object) -> bool:
         return address in self._pending
@@ -79,7 +80,7 @@ class Handover:
         for address, to in successors.items():
             known = self._pending.get(address)
             if known is None or known.to != to:
-                self._pending[address] = _PendingHandover(to, now, address in patient)
+                self._pending[address] = _PendingMove(to, now, address in patient)
             announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
             just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
             may_be_successor = announcer in {to, None}
@@ -94,7 +95,7 @@ class Handover:
             self._announcements.pop(address, None)
 
     def announced(self, address: IPAddress, now: float, by: NodeName | None = None) -> list[Release]:
-        """Record another host's announcement, which ends the IP's handover. `by` is its node, None if unknown."""
+        """Record another host's announcement, which ends the IP's planned move. `by` is its node, None if unknown."""
         if address in self._pending:
             return [self._release(address, Cause.SUCCESSOR_HEARD, now)]
         self._announcements[address] = (now, by)
@@ -112,10 +113,10 @@ class Handover:
         return released
 
     def wake_at(self) -> float | None:
-        """When tick() is due next; None if no handover is in progress."""
+        """When tick() is due next; None if no planned move is in progress."""
         return min(map(self._deadline, self._pending.values()), default=None)
 
-    def _deadline(self, pending: _PendingHandover) -> float:
+    def _deadline(self, pending: _PendingMove) -> float:
         latest = pending.at + MAX_WAIT_S
         if pending.patient:
             return pending.at + STARTING_WAIT_S if self._is_starting(pending.to) else latest
