@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from config.text import join_limited
-from lbctl import network_probes, webhook_probe
+from lbctl import reachability_tests, webhook_probe
 from lbctl.analysis import overview
 from lbctl.analysis.doctor import api_ip
 from lbctl.analysis.doctor.checks import run_checks
@@ -142,7 +142,7 @@ def run(options: argparse.Namespace) -> int:
     async def read_extra(client: KubeClient, facts: Facts) -> Facts:
         api_ip_pods.extend(await read_api_ip_pods(client))
         if not options.pre and not options.filename:
-            probed = await network_probes.run(client, facts)
+            probed = await reachability_tests.run(client, facts)
             probe_results.append(probed.result)
             probe_results.append(await webhook_probe.run(client, facts))
             facts = replace(facts, uncontested=probed.uncontested, connected=probed.connected)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from config import codes
 from config.text import join_limited
 from config.values import parse_address
-from lbctl import network_probes, subjects
+from lbctl import reachability_tests, subjects
 from lbctl.analysis.explain.explanation import Explanation, explain, explain_each
 from lbctl.analysis.explain.hops import follow
 from lbctl.analysis.explain.related import with_related
@@ -176,7 +176,7 @@ class _Inquiry:
         report_progress(f"lbctl explain: trying the ports of {join_limited(keys, 3)}")
         on_layer2 = [key for key in keys if facts.about(key).layer2]
         trying = asyncio.gather(*(pod_ports.read(client, facts, key) for key in keys))
-        outcomes = {key: await network_probes.run(client, facts, key) for key in on_layer2}
+        outcomes = {key: await reachability_tests.run(client, facts, key) for key in on_layer2}
         tried = await trying
         self._probed = {key: outcome.causes for key, outcome in outcomes.items()}
         return replace(

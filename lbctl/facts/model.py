@@ -331,7 +331,7 @@ class Facts:
     pod_ports: Mapping[str, tuple[PodPort, ...]] = field(default_factory=dict)
     """By Service, for those whose Pods were tried."""
     connections: Mapping[str, tuple[Connection, ...]] = field(default_factory=dict)
-    """By Service, the connections that network probes have just made."""
+    """By Service, the connections that reachability tests have just made."""
     untried: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """By Service, why those connections do not cover all its IPs, TCP ports and endpoints."""
 

@@ -1,4 +1,4 @@
-"""Sends the network probes of `lbctl doctor` to speakers: by status socket, or by port-forward with a single-purpose token."""
+"""Sends `lbctl doctor`'s reachability tests to speakers: by status socket, or port-forward with a single-purpose token."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A daemon's HTTP endpoints: metrics, status and health checks.
 
 - The metrics port serves /metrics and /status over TLS only, and calls `authorize` with each request's bearer token. A speaker
-  also accepts network probe requests as POST /ask, which needs a separate permission.
+  also accepts requests for reachability tests as POST /ask, which needs a separate permission.
 - The health port serves /healthz, which always passes, and /readyz, which fails while `not_ready` returns a reason.
 - The Unix socket (mode 0600) serves lbctl on the same host.
 

@@ -1,4 +1,4 @@
-"""The speaker's HTTP endpoints: /metrics, /status, /ask for lbctl's network probes, and the liveness and readiness probes."""
+"""The speaker's HTTP endpoints: /metrics, /status, /ask for lbctl's reachability tests, and liveness and readiness probes."""
 
 from __future__ import annotations
 

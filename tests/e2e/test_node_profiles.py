@@ -240,7 +240,7 @@ class Cluster:
 
         eventually(is_proven, "the tunnel to work")
 
-    def wait_for_data_path_probes(self):
+    def wait_for_forwarding_checks(self):
         def pass_through_n1():
             paths = [path for status in self.statuses() for path in status["probes"]["paths"] if path["node"] == "n1"]
             assert any(path["passes"] and ip_network(path["network"]).version == 4 for path in paths), paths
@@ -319,7 +319,7 @@ def test_no_feature_breaks_a_flow_or_hides_a_fault(cluster, names, fault):
                 use_all(opened)
             cluster.wait_for_owner({"n1"})
 
-            cluster.wait_for_data_path_probes()
+            cluster.wait_for_forwarding_checks()
             site.shell(*FAULTS[fault])
             cluster.wait_for_owner({"n2", "n3"})
             cluster.wait_for_shares(client_flows(LOCAL), ["n2", "n3"])

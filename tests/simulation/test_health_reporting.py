@@ -5,7 +5,7 @@ import errno
 
 from speaker.health.checks import RETRY_S
 from tests.support.simulated_cluster.scripts.controls import run
-from tests.support.simulated_cluster.sockets import DataPathProbes
+from tests.support.simulated_cluster.sockets import ForwardingCheckProbes
 from tests.support.simulated_cluster.story import Layout
 
 ONE_NODE = Layout(nodes=1, recommended=False, ips=(), web_on=())
@@ -35,5 +35,5 @@ def test_a_speaker_that_may_not_send_probes_says_so_once(monkeypatch):
         (line,) = controls.lines("data_path_probes_not_sent")
         assert "Operation not permitted" in line
 
-    monkeypatch.setattr(DataPathProbes, "send", refuse)
+    monkeypatch.setattr(ForwardingCheckProbes, "send", refuse)
     run(ONE_NODE, script)

@@ -16,7 +16,7 @@ from metallb_py.status.health import ImpairmentStatus
 from speaker.decide.health import IGNORED, UNRELIABLE_LINK, Check, Fault, Health, NodeHealth
 from speaker.decide.reason import Reason
 from speaker.health import status
-from speaker.health.forwarding_check.path import DataPathState
+from speaker.health.forwarding_check.path import ForwardingCheckState
 from speaker.health.link.impairments import ImpairmentKind
 
 _INTENDED = frozenset({Check.NODE_DRAINING, Check.NO_INTERFACE})
@@ -50,7 +50,7 @@ def unverified(facts: Facts) -> Mapping[str, str]:
     reasons: dict[str, str] = {}
     for name in health(facts):
         own = paths.get(name, [])
-        tested = {path.network for path in own if path.state != DataPathState.UNTESTED}
+        tested = {path.network for path in own if path.state != ForwardingCheckState.UNTESTED}
         passing = {path.network for path in own if path.passes}
         if failing := sorted(tested - passing):
             reasons[name] = f"forwarding checks for {', '.join(failing)} get no usable reply"
@@ -63,7 +63,7 @@ def unverified(facts: Facts) -> Mapping[str, str]:
 
 @lru_cache(maxsize=2)
 def forwarding(facts: Facts) -> frozenset[str]:
-    """Return the nodes without a fault through which the data path probes pass."""
+    """Return the nodes without a fault through which the forwarding checks pass."""
     faultless = [name for name, node in health(facts).items() if not node.faults and name not in unverified(facts)]
     return frozenset(name for name in faultless if _guard_problem(name, facts) is not None)
 

@@ -1,4 +1,4 @@
-"""What keeps clients from a Service although its IP is announced, as far as that shows without network probes. Pure."""
+"""What keeps clients from a Service although its IP is announced, as far as that shows without reachability tests. Pure."""
 
 from __future__ import annotations
 

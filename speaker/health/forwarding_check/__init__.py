@@ -1,1 +1,1 @@
-"""Data path probes: finds out whether another node forwards Service traffic. Start at prober.py."""
+"""Forwarding checks: find out whether another node forwards Service traffic. Start at prober.py."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from speaker.health.forwarding_check.probe_sockets import DataPathSockets
+from speaker.health.forwarding_check.probe_sockets import ForwardingCheckSockets
 from speaker.health.forwarding_check.probes import Resolve, Syn, Trace
 from speaker.layer2.arp_budget import RETRY_S, ArpBudget
 
 
-async def send_round(sockets: DataPathSockets, probes: Iterable[Syn | Resolve | Trace], budget: ArpBudget) -> None:
+async def send_round(sockets: ForwardingCheckSockets, probes: Iterable[Syn | Resolve | Trace], budget: ArpBudget) -> None:
     """Send all probes in order, and return after the last. The wait for replies must begin only then."""
     now = asyncio.get_running_loop().time
     allowed: list[Syn | Resolve | Trace] = []

@@ -63,7 +63,7 @@ SCAN: Final = 100
 _Target = tuple[Service, IPAddress]
 
 
-class DataPathState(StrEnum):
+class ForwardingCheckState(StrEnum):
     """What the probes show about a node's forwarding. The module's docstring has the transitions."""
 
     UNTESTED = "untested"
@@ -75,7 +75,7 @@ class DataPathState(StrEnum):
     SILENT = "silent"
 
 
-class DataPath:
+class ForwardingCheck:
     """The state machine that tests whether one other node forwards traffic for the Service IPs of one network.
 
     In each round call settle(), and then probe() if it is due. A node without the guard's rules (ProbeGroup.unguarded) gets
@@ -85,7 +85,7 @@ class DataPath:
     def __init__(self, node: NodeName) -> None:
         self._node = node
         self._reachability = Reachability(node)
-        self.state = DataPathState.UNTESTED
+        self.state = ForwardingCheckState.UNTESTED
         self.passes = False
         """Whether the node is known to forward. A suspicion does not change it."""
         self.is_observer = False
@@ -121,24 +121,24 @@ class DataPath:
     @property
     def is_urgent(self) -> bool:
         """Whether the node must be probed in every round, instead of every other."""
-        if self.is_helping or self.state in {DataPathState.SUSPECT, DataPathState.FAILING}:
+        if self.is_helping or self.state in {ForwardingCheckState.SUSPECT, ForwardingCheckState.FAILING}:
             return True
-        if self.state is DataPathState.SILENT:
+        if self.state is ForwardingCheckState.SILENT:
             return self._reachability.has_witness and not self._vouched_probes
-        return self.state in {DataPathState.UNTESTED, DataPathState.PASSING} and self._misses > 0
+        return self.state in {ForwardingCheckState.UNTESTED, ForwardingCheckState.PASSING} and self._misses > 0
 
-    def _enter(self, state: DataPathState) -> None:
-        if state is not DataPathState.SUSPECT:
-            self.passes = state in {DataPathState.PASSING, DataPathState.DISPUTED}
-        if state is not DataPathState.FAILING:
+    def _enter(self, state: ForwardingCheckState) -> None:
+        if state is not ForwardingCheckState.SUSPECT:
+            self.passes = state in {ForwardingCheckState.PASSING, ForwardingCheckState.DISPUTED}
+        if state is not ForwardingCheckState.FAILING:
             self._evidence.clear()
             self._several_ips = False
-        if state is not DataPathState.SILENT:
-            self._vouched_probes = OPINION_PROBES if state is DataPathState.DISPUTED else 0
+        if state is not ForwardingCheckState.SILENT:
+            self._vouched_probes = OPINION_PROBES if state is ForwardingCheckState.DISPUTED else 0
         self.state = state
         self._bursts = 0
         self._in_vain = 0
-        self._misses = 2 if state is DataPathState.SUSPECT else 0  # Two misses lead to SUSPECT.
+        self._misses = 2 if state is ForwardingCheckState.SUSPECT else 0  # Two misses lead to SUSPECT.
 
     # Replies
 
@@ -164,13 +164,13 @@ class DataPath:
             self._canary = answered[0].service
             self._proven_with = frozenset(world.services[self._canary].ready_nodes)
             self._ambiguous.clear()
-            self._enter(DataPathState.PASSING)
-        elif self._reachability.silent != (self.state is DataPathState.SILENT):
-            self._enter(DataPathState.SILENT if self._reachability.silent else DataPathState.UNTESTED)
-        elif self.state is not DataPathState.SILENT and (probed or controls):
+            self._enter(ForwardingCheckState.PASSING)
+        elif self._reachability.silent != (self.state is ForwardingCheckState.SILENT):
+            self._enter(ForwardingCheckState.SILENT if self._reachability.silent else ForwardingCheckState.UNTESTED)
+        elif self.state is not ForwardingCheckState.SILENT and (probed or controls):
             self._missed(group, world, probed, controls)
         messages = list(self._good_news(group, forwards=bool(passed)))
-        was_missing_control = previous_state is DataPathState.INCONCLUSIVE and not self._has_control
+        was_missing_control = previous_state is ForwardingCheckState.INCONCLUSIVE and not self._has_control
         if passed and was_missing_control:  # The other node can now judge this one.
             request = ProbeRequest(Fault(Check.NOT_FORWARDING, group.scope), world.me)
             messages.append(Notify(self._node, request))
@@ -241,13 +241,13 @@ class DataPath:
             probed_ips = {syn.address for syn in probed}
             self._several_ips |= len(probed_ips) > 1
         match self.state:
-            case DataPathState.UNTESTED | DataPathState.PASSING if self._misses > 1:
+            case ForwardingCheckState.UNTESTED | ForwardingCheckState.PASSING if self._misses > 1:
                 self._suspect(group)
-            case DataPathState.INCONCLUSIVE if controls:
+            case ForwardingCheckState.INCONCLUSIVE if controls:
                 self._suspect(group)
-            case DataPathState.DISPUTED if not self._vouched_probes:
+            case ForwardingCheckState.DISPUTED if not self._vouched_probes:
                 self._suspect(group)
-            case DataPathState.SUSPECT:
+            case ForwardingCheckState.SUSPECT:
                 self._judge(group, world, confirmed=bool(controls))
 
     def _should_work(self, group: ProbeGroup) -> bool:
@@ -259,7 +259,7 @@ class DataPath:
         is_routed_group = bool(group.except_in)
         by_design = is_routed_group and not self._should_work(group)  # Routed traffic may be meant for another interface.
         may_judge = self.is_observer and not by_design
-        self._enter(DataPathState.SUSPECT if may_judge else DataPathState.INCONCLUSIVE)
+        self._enter(ForwardingCheckState.SUSPECT if may_judge else ForwardingCheckState.INCONCLUSIVE)
 
     def _judge(self, group: ProbeGroup, world: World, *, confirmed: bool) -> None:
         """Weigh a burst in which no probe was answered. It is `confirmed` if a control was."""
@@ -268,15 +268,15 @@ class DataPath:
             self._in_vain = 0
             rounds = FAILED_ROUNDS if self._should_work(group) else FAILED_ROUNDS_UNPROVEN
             if self._misses >= rounds and self._evidence.total() >= EVIDENCE:
-                self._enter(DataPathState.FAILING)
+                self._enter(ForwardingCheckState.FAILING)
         elif not self._needs_cross_check(group, world):  # The application is down, or does not admit this node.
             self._in_vain += 1
             self._misses = 1  # The count starts again with this round.
             self._evidence.clear()
         elif (self._node, Check.NOT_FORWARDING) in group.accused:  # The node's cross-check has confirmed it.
-            self._enter(DataPathState.FAILING)
+            self._enter(ForwardingCheckState.FAILING)
         if self._in_vain >= BURSTS_IN_VAIN or self._bursts >= BURSTS_MAX:
-            self._enter(DataPathState.INCONCLUSIVE)
+            self._enter(ForwardingCheckState.INCONCLUSIVE)
 
     def _canary_service(self, world: World) -> Service | None:
         return None if self._canary is None else world.services.get(self._canary)
@@ -296,13 +296,13 @@ class DataPath:
     # Messages
 
     def _verdict(self, group: ProbeGroup, world: World, probed: list[Syn]) -> ProbeFailed | None:
-        if self.state is DataPathState.SILENT:
+        if self.state is ForwardingCheckState.SILENT:
             left = self._reachability.rounds_left
             if group.except_in or self._vouched_probes or left >= SILENT_ROUNDS:
                 return None
             return ProbeFailed(Fault(Check.UNREACHABLE, group.scope), confirmed=left <= 0)
-        failing = self.state is DataPathState.FAILING
-        awaits_cross_check = self.state is DataPathState.SUSPECT and self._needs_cross_check(group, world)
+        failing = self.state is ForwardingCheckState.FAILING
+        awaits_cross_check = self.state is ForwardingCheckState.SUSPECT and self._needs_cross_check(group, world)
         if not (failing or awaits_cross_check):
             return None
         canary_addresses = [syn.address for syn in probed if syn.service == self._canary]
@@ -346,19 +346,19 @@ class DataPath:
         if sender != self._node:
             self._requests[sender] = request, OPINION_PROBES
             self._canary = self._canary or request.service
-        elif self.state is DataPathState.INCONCLUSIVE:
+        elif self.state is ForwardingCheckState.INCONCLUSIVE:
             self._suspect(group)
 
     def vouched(self, check: Check) -> None:
         """Record that a third node's probe passes, so that only the path between this speaker and the node is broken."""
-        if self.state is DataPathState.SILENT:
+        if self.state is ForwardingCheckState.SILENT:
             self._vouched_probes = OPINION_PROBES
         elif check is Check.NOT_FORWARDING and self.state in {
-            DataPathState.SUSPECT,
-            DataPathState.FAILING,
-            DataPathState.DISPUTED,
+            ForwardingCheckState.SUSPECT,
+            ForwardingCheckState.FAILING,
+            ForwardingCheckState.DISPUTED,
         }:
-            self._enter(DataPathState.DISPUTED)
+            self._enter(ForwardingCheckState.DISPUTED)
 
     def cross_check(self, report: ProbeFailed) -> bool:
         """Check a node's failure report by probing the same Service through that node; return whether it is confirmed."""
@@ -376,25 +376,25 @@ class DataPath:
 
     def probe(self, group: ProbeGroup, world: World, macs: Mapping[IPAddress, bytes]) -> list[Effect]:
         """Return this round's SYNs and ARP or NDP requests, and any requests that other speakers probe the node too."""
-        bursting = self.state is DataPathState.SUSPECT or self._cross_check_rounds > 0
+        bursting = self.state is ForwardingCheckState.SUSPECT or self._cross_check_rounds > 0
         self._cross_check_rounds = max(0, self._cross_check_rounds - 1)
         self._vouched_probes = max(0, self._vouched_probes - 1)
         self._requests = {node: (request, left - 1) for node, (request, left) in self._requests.items()}
         mac = macs.get(group.peers[self._node])
-        if self.state is DataPathState.SILENT or mac is None:
+        if self.state is ForwardingCheckState.SILENT or mac is None:
             return [*self._reachability.probe(group, mac), *self._ask_opinions(group)]
-        compared = bursting or self.state in {DataPathState.INCONCLUSIVE, DataPathState.FAILING}
+        compared = bursting or self.state in {ForwardingCheckState.INCONCLUSIVE, ForwardingCheckState.FAILING}
         counts = _syn_counts(bursting=bursting, compared=compared)
         targets = list(islice(self._targets(group, world), len(counts)))
         if not targets or self._node in group.unguarded:
-            awaits_guard = bool(targets) and self.state is DataPathState.FAILING  # A new speaker must learn the verdict.
+            awaits_guard = bool(targets) and self.state is ForwardingCheckState.FAILING  # A new speaker must learn the verdict.
             if not awaits_guard:
-                self._enter(DataPathState.UNTESTED)
+                self._enter(ForwardingCheckState.UNTESTED)
             return [*self._reachability.probe(group, mac)]
         needed_ips = {group.peers[control] for control in group.controls(self._node)}
         if compared or self._misses:  # The last control may have left, so that only a cross-check can decide.
             first_service, _ = targets[0]
-            awaited_control = self._has_control and self.state is DataPathState.INCONCLUSIVE
+            awaited_control = self._has_control and self.state is ForwardingCheckState.INCONCLUSIVE
             self._has_control = bool(group.controls(self._node, first_service))
             if awaited_control and self._needs_cross_check(group, world):
                 self._suspect(group)
@@ -408,7 +408,7 @@ class DataPath:
         # After a burst in vain, a control's known MAC address may be outdated.
         to_resolve = [ip for ip in needed_ips if ip not in macs or self._in_vain]
         resolves = [Resolve(group, ip) for ip in to_resolve]
-        if self.state is not DataPathState.PASSING or self._misses:
+        if self.state is not ForwardingCheckState.PASSING or self._misses:
             resolves += self._reachability.probe(group, mac)
         return [*resolves, *self._sent[-1], *self._ask_opinions(group)]
 
@@ -425,10 +425,10 @@ class DataPath:
         return order
 
     def _ask_opinions(self, group: ProbeGroup) -> list[Notify]:
-        undoubted = self.state in {DataPathState.UNTESTED, DataPathState.PASSING} and not self._misses
-        if not self.is_observer or undoubted or self.state is DataPathState.INCONCLUSIVE:
+        undoubted = self.state in {ForwardingCheckState.UNTESTED, ForwardingCheckState.PASSING} and not self._misses
+        if not self.is_observer or undoubted or self.state is ForwardingCheckState.INCONCLUSIVE:
             return []
-        check = Check.UNREACHABLE if self.state is DataPathState.SILENT else Check.NOT_FORWARDING
+        check = Check.UNREACHABLE if self.state is ForwardingCheckState.SILENT else Check.NOT_FORWARDING
         request = ProbeRequest(Fault(check, group.scope), self._node, self._canary)
         return [Notify(control, request) for control in group.controls(self._node)]
 
@@ -444,7 +444,9 @@ class DataPath:
         elif self._canary is not None:
             self._canary = None
             self._proven_with = None
-            self._enter(DataPathState.PASSING if self.state is DataPathState.PASSING else DataPathState.UNTESTED)
+            self._enter(
+                ForwardingCheckState.PASSING if self.state is ForwardingCheckState.PASSING else ForwardingCheckState.UNTESTED
+            )
         services = tuple(world.services.values())
         for _ in range(min(SCAN, len(services))):
             self._cursor += 1

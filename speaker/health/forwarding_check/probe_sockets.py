@@ -40,8 +40,8 @@ _MIN_TTL: Final = {4: (socket.IPPROTO_IP, 21), 6: (socket.IPPROTO_IPV6, 73)}
 """IP_MINTTL and IPV6_MINHOPCOUNT, which make a listener ignore replies. A filter needs CAP_NET_ADMIN on recent kernels."""
 
 
-class DataPathSockets(Protocol):
-    """The interface for sending data path probes and collecting their replies. ProbeSockets implements it."""
+class ForwardingCheckSockets(Protocol):
+    """The interface for sending the probes of forwarding checks and collecting their replies. ProbeSockets implements it."""
 
     all_answered: asyncio.Event
 

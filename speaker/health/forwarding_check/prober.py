@@ -18,7 +18,7 @@ from typing import Final
 from config.model import IPAddress, NodeName
 from speaker.decide.health import Check, NodeHealth
 from speaker.decide.world import World
-from speaker.health.forwarding_check.path import DataPath, DataPathState
+from speaker.health.forwarding_check.path import ForwardingCheck, ForwardingCheckState
 from speaker.health.forwarding_check.probes import Effect, Replies
 from speaker.health.forwarding_check.reply_loss import ReplyLoss
 from speaker.health.forwarding_check.targets import ProbeGroup, serves
@@ -37,11 +37,11 @@ class ProbePace(Enum):
     RESTING = auto()
 
 
-class DataPathProber:
-    """Schedules and evaluates this node's data path probes of other nodes."""
+class ForwardingChecker:
+    """Schedules and evaluates this node's forwarding checks of other nodes."""
 
     def __init__(self) -> None:
-        self._paths: dict[tuple[str, NodeName], DataPath] = {}
+        self._paths: dict[tuple[str, NodeName], ForwardingCheck] = {}
         self._macs: dict[IPAddress, bytes] = {}
         self._groups: Mapping[str, ProbeGroup] = {}
         self._traces = TraceSender()
@@ -49,7 +49,7 @@ class DataPathProber:
         self._is_regular_round = False
         self.pace = ProbePace.RESTING
 
-    def observed(self) -> Iterator[tuple[str, NodeName, DataPath]]:
+    def observed(self) -> Iterator[tuple[str, NodeName, ForwardingCheck]]:
         """Yield the network, node and probe state of each node that this speaker is responsible for probing."""
         return ((scope, node, path) for (scope, node), path in self._paths.items() if path.is_observer)
 
@@ -74,12 +74,12 @@ class DataPathProber:
         observed = [(scope, node) for scope, group in groups.items() for node in group.successors(both=is_broken)]
         for scope, node in observed:
             if (scope, node) not in self._paths:
-                self._paths[scope, node] = DataPath(node)
+                self._paths[scope, node] = ForwardingCheck(node)
         effects: list[Effect] = []
         self.pace = ProbePace.ROUTINE if self._is_regular_round else ProbePace.RESTING
         for (scope, node), path in list(self._paths.items()):
             group = groups.get(scope)
-            path.is_observer = (scope, node) in observed or path.state is DataPathState.FAILING
+            path.is_observer = (scope, node) in observed or path.state is ForwardingCheckState.FAILING
             is_needed = path.is_observer or path.is_helping
             if group is not None and node in group.peers and is_needed:
                 is_lossy = self._loss.affects_others(group, node)
@@ -93,7 +93,7 @@ class DataPathProber:
                 continue
             # Keep a failing path while its node has no speaker: the next one must be told the verdict again.
             lacks_speaker = group is not None and node not in group.peers and node in world.cluster.nodes
-            if lacks_speaker and path.state is DataPathState.FAILING:
+            if lacks_speaker and path.state is ForwardingCheckState.FAILING:
                 path.skip_round()
             else:
                 del self._paths[scope, node]
@@ -120,7 +120,7 @@ class DataPathProber:
             if key in self._paths:
                 self._paths[key].vouched(message.fault.check)
         elif group is not None and message.node in group.peers:
-            path = self._paths.setdefault(key, DataPath(message.node))
+            path = self._paths.setdefault(key, ForwardingCheck(message.node))
             path.requested(sender, message, group)
 
     def accepts(self, sender: NodeName, message: ProbeFailed, world: World) -> bool:
@@ -137,5 +137,5 @@ class DataPathProber:
             return True
         if not serves(sender, service):
             return False
-        path = self._paths.setdefault((message.fault.network, sender), DataPath(sender))
+        path = self._paths.setdefault((message.fault.network, sender), ForwardingCheck(sender))
         return path.cross_check(message)

@@ -1,4 +1,4 @@
-"""The inputs and outputs of the data path state machines: probes to send, and their replies."""
+"""The inputs and outputs of the forwarding checks' state machines: probes to send, and their replies."""
 
 from __future__ import annotations
 

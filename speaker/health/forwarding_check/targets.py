@@ -1,4 +1,4 @@
-"""Selects the targets of data path probes: the group of nodes in each subnet, and suitable Services."""
+"""Selects the targets of forwarding checks: the group of nodes in each subnet, and suitable Services."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Finds out whether the packets of new flows reach nftables on a node, as traffic steering needs. Pure.
 
-An eBPF proxy translates them earlier, in the interface's tc hook. So with its data path probes, each speaker sends a trace
+An eBPF proxy translates them earlier, in the interface's tc hook. So with its forwarding checks, each speaker sends a trace
 (metallb_py/kernel/packets/trace.py) for a Service to the next node. That node watches for it before the tc hook, and after the
 hook of its forwarding rules. A trace that is lost on the network is seen in neither place, and proves nothing.
 

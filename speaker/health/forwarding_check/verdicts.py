@@ -38,7 +38,7 @@ class Verdicts:
     def failed(self, report: ProbeFailed, now: float, *, accepted: bool) -> bool:
         """Record another node's report of failing probes; return whether it raises a new fault.
 
-        DataPathProber.accepts() decides whether it is `accepted`.
+        ForwardingChecker.accepts() decides whether it is `accepted`.
         """
         first_at, last_at = self._heard.get(report.fault, (now, now))
         if now - last_at > REPEAT_S:

@@ -13,7 +13,7 @@ from metallb_py.kernel.timer import Timer
 from speaker.decide.health import UNRELIABLE_LINK, NodeHealth
 from speaker.decide.time_limits import ANSWER_S
 from speaker.decide.world import Link, World
-from speaker.health.forwarding_check.probe_sockets import DataPathSockets
+from speaker.health.forwarding_check.probe_sockets import ForwardingCheckSockets
 from speaker.health.link import impairments, routers
 from speaker.health.link.flapping import Flaps
 from speaker.health.link.impairments import Impairment, ImpairmentKind
@@ -41,7 +41,7 @@ class Reliability:
     def __init__(
         self,
         exchange: HealthExchange,
-        open_sockets: Callable[[], DataPathSockets],
+        open_sockets: Callable[[], ForwardingCheckSockets],
         budget: ArpBudget,
         on_change: Callable[[], None],
     ) -> None:

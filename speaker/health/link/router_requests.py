@@ -16,7 +16,7 @@ from config.model import InterfaceName, IPAddress
 from metallb_py.telemetry.log import get_logger
 from speaker.decide.peer_table import PeerTable
 from speaker.health.forwarding_check.paced_sending import send_round
-from speaker.health.forwarding_check.probe_sockets import DataPathSockets
+from speaker.health.forwarding_check.probe_sockets import ForwardingCheckSockets
 from speaker.health.forwarding_check.probes import Resolve
 from speaker.health.forwarding_check.targets import ProbeGroup
 from speaker.health.link.link_load import LinkLoad
@@ -42,7 +42,7 @@ class RouterRequests:
         self,
         own_link: OwnLink,
         peers: PeerTable,
-        open_sockets: Callable[[], DataPathSockets],
+        open_sockets: Callable[[], ForwardingCheckSockets],
         budget: ArpBudget,
         on_round: Callable[[], None],
     ) -> None:
@@ -77,7 +77,7 @@ class RouterRequests:
             self._own_link.log.interrupt()
             self._on_round()
 
-    async def _ask_until_resting(self, sockets: DataPathSockets) -> None:
+    async def _ask_until_resting(self, sockets: ForwardingCheckSockets) -> None:
         log = self._own_link.log
         macs: dict[IPAddress, bytes] = {}
         loads: defaultdict[InterfaceName, LinkLoad] = defaultdict(LinkLoad)

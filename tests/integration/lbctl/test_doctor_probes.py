@@ -1,4 +1,4 @@
-"""`lbctl doctor` sends network probes by port-forward, which only the Role of the `asking` component permits."""
+"""`lbctl doctor` sends reachability tests by port-forward, which only the Role of the `asking` component permits."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         yield made
 
 
-async def test_network_probes_need_a_separate_permission(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_reachability_tests_need_a_separate_permission(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     bodies: list[Any] = []
 
     async def ask(body: bytes) -> tuple[HTTPStatus, object]:

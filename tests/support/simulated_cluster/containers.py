@@ -87,7 +87,7 @@ class SpeakerContainer:
             claim_first_start=lambda: node.claim_first_start(self.pod.name),
             packet_socket=partial(sockets.NeighborSocket, place),
             request_tap=sockets.EmptyTap,
-            data_path_probes=partial(sockets.DataPathProbes, place),
+            forwarding_check_sockets=partial(sockets.ForwardingCheckProbes, place),
             tunnel=partial(tunnel.Device, place),
             host_probes=partial(sockets.HostPings, place),
             ping_pod=partial(sockets.PodPing, place),

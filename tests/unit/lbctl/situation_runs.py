@@ -7,7 +7,7 @@ from itertools import cycle, islice
 from lbctl.analysis.doctor.probes import Probe
 from lbctl.client_probe.model import Datagrams, Observation, Outcome
 from lbctl.commands import doctor, explain, probe
-from lbctl.network_probes import conclude
+from lbctl.reachability_tests import conclude
 from tests.support.lbctl.clusters import ADDRESS
 from tests.unit.lbctl.situations import ON_LINK, arp
 

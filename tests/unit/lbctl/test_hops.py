@@ -10,7 +10,7 @@ import pytest
 from lbctl.analysis.doctor.probes import Probe
 from lbctl.commands import doctor, explain
 from lbctl.facts.model import Attempt, PodPort
-from lbctl.network_probes import conclude
+from lbctl.reachability_tests import conclude
 from tests.support.lbctl.clusters import ADDRESS, a_service, announced
 from tests.unit.lbctl.faults import FAULTS
 from tests.unit.lbctl.situations import FAULTY, HEALTHY, UDP, event, from_node, owner, pods, routed

@@ -1,4 +1,4 @@
-"""How `lbctl doctor` plans network probes and evaluates their results."""
+"""How `lbctl doctor` plans reachability tests and evaluates their results."""
 
 from __future__ import annotations
 

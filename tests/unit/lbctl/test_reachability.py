@@ -1,4 +1,4 @@
-"""Without network probes, lbctl finds what keeps clients from an announced Service, and passes set-ups that work."""
+"""Without reachability tests, lbctl finds what keeps clients from an announced Service, and passes set-ups that work."""
 
 from __future__ import annotations
 

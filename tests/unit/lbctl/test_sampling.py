@@ -8,7 +8,7 @@ import pytest
 from lbctl.analysis.doctor.probes import plan
 from lbctl.commands import explain
 from lbctl.facts.model import Attempt, PodPort
-from lbctl.network_probes import conclude
+from lbctl.reachability_tests import conclude
 from tests.support.lbctl.clusters import a_service
 from tests.unit.lbctl.situations import NODES, from_node, owner, pods
 

@@ -9,7 +9,7 @@ import pytest
 
 from lbctl.analysis.overview import explanations, overview
 from lbctl.commands import explain
-from lbctl.network_probes import conclude
+from lbctl.reachability_tests import conclude
 from tests.support.lbctl.clusters import ADDRESS, a_service
 from tests.unit.lbctl.situation_runs import PROBE, run_doctor, run_explain, run_probe
 from tests.unit.lbctl.situations import BOTH, FAULTY, HEALTHY, LOCAL, SIX, Row, dual, from_node, owner, pods

@@ -1,7 +1,7 @@
 """Services and EndpointSlices that a script writes by hand, in place of the controller and of Kubernetes' own controllers.
 
 So a Service can have any IP and any endpoints. They are in a namespace of their own, which the cluster's models ignore.
-kube-proxy therefore has no rules for them, and their port is UDP, so that no data path probe expects any.
+kube-proxy therefore has no rules for them, and their port is UDP, so that no forwarding check expects any.
 """
 
 from __future__ import annotations

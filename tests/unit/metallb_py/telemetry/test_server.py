@@ -123,7 +123,7 @@ async def test_status_is_behind_the_same_check(tmp_path: Path) -> None:
         assert json.loads(text) == {"component": "speaker", "owned": ["192.0.2.1"], "plan": {"a": 1}}
 
 
-async def test_network_probes_need_a_separate_permission(tmp_path: Path) -> None:
+async def test_reachability_tests_need_a_separate_permission(tmp_path: Path) -> None:
     async def ask(body: bytes) -> tuple[HTTPStatus, object]:
         await asyncio.sleep(0)
         return HTTPStatus.OK, {"asked": body.decode()}

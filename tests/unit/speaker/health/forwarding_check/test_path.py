@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.decide.world import TrafficPolicy
 from speaker.gossip_decoder import decode
-from speaker.health.forwarding_check.path import DataPathState
-from speaker.health.forwarding_check.prober import DataPathProber, ProbePace
+from speaker.health.forwarding_check.path import ForwardingCheckState
+from speaker.health.forwarding_check.prober import ForwardingChecker, ProbePace
 from speaker.health.forwarding_check.probes import Notify, Replies, Resolve, Syn
 from speaker.health.forwarding_check.targets import groups, scopes
 from speaker.health.forwarding_check.verdicts import Verdicts
@@ -31,7 +31,7 @@ class Network:
 
     def __init__(self, names="a b c", *services, config=None):
         self.names, self.config = names, config
-        self.probers = {me: DataPathProber() for me in names.split()}
+        self.probers = {me: ForwardingChecker() for me in names.split()}
         self.verdicts = {me: Verdicts() for me in self.probers}
         self.replies = {me: Replies() for me in self.probers}
         self.late = {me: {} for me in self.probers}
@@ -247,7 +247,7 @@ def test_direct_server_return_is_no_fault(names, ready_on):
 
 def test_with_direct_server_return_a_node_that_drops_syns_is_found_and_recovers():
     network = Network("a b c d", a_service(ready_on="c")).warmed_up(lambda *_: "c")
-    assert network.state("a", "b") is DataPathState.PASSING
+    assert network.state("a", "b") is ForwardingCheckState.PASSING
     assert network.run(8, lambda via, _: via != "b" and "c") == B_FAILS
     network.run(3, lambda *_: "c")
     assert network.published == set()
@@ -274,7 +274,7 @@ def test_pod_moving_to_observer_does_not_blame_its_peer():
 def test_probes_that_work_through_no_node_are_inconclusive_and_their_bursts_end(names, worked_before):
     network = Network(names).warmed_up() if worked_before else Network(names)
     assert network.run(40, lambda *_: False) | network.run(200, lambda *_: False) == set()
-    assert (network.state("a", "b"), network.most_syns <= 2) == (DataPathState.INCONCLUSIVE, True)
+    assert (network.state("a", "b"), network.most_syns <= 2) == (ForwardingCheckState.INCONCLUSIVE, True)
     if worked_before or names != "a b":
         assert network.run(25, except_b) == B_FAILS
 
@@ -294,7 +294,7 @@ def test_a_fault_between_two_nodes_only_is_no_verdict_and_hides_no_later_one(nam
         assert network.most_syns <= 2
     network = Network(names).warmed_up()
     network.run(20, blocked={("a", "b")})
-    assert network.state("a", "b") is DataPathState.DISPUTED
+    assert network.state("a", "b") is ForwardingCheckState.DISPUTED
     assert network.run(15, except_b) == B_FAILS
 
 
@@ -314,7 +314,7 @@ def test_evidence_about_one_ip_demotes_the_node_for_that_ip_only():
 def test_verdict_persists_until_a_probe_passes():
     network = Network().warmed_up()
     assert network.run(7, except_b) == B_FAILS
-    network.probers["a"] = DataPathProber()
+    network.probers["a"] = ForwardingChecker()
     network.run(60, lambda *_: False)
     assert network.published == B_FAILS
     network.run(4)
@@ -325,7 +325,7 @@ def test_verdict_persists_until_a_probe_passes():
 def test_restarted_speaker_gets_its_verdict_at_once(names):
     network = Network(names).warmed_up()
     network.run(12, except_b)
-    network.verdicts["b"], network.probers["b"] = Verdicts(), DataPathProber()
+    network.verdicts["b"], network.probers["b"] = Verdicts(), ForwardingChecker()
     assert network.run(1, except_b) == B_FAILS
 
 
@@ -369,7 +369,7 @@ def test_a_booted_node_is_probed_in_every_round_and_told_when_a_probe_passes():
     service = replace(a_service(), probe_port=80)
     world = with_health(a_world("a b", service, me="a"), b=Fault(Check.KUBE_PROXY_STARTING))
     own_groups = groups(world, {address_of("a"): LINK})
-    prober = DataPathProber()
+    prober = ForwardingChecker()
     prober.round(world, own_groups, Replies(macs={address_of("b").ip: b"b"}), {})
     for _ in range(12):
         syns = [

@@ -10,9 +10,9 @@ from speaker.health.forwarding_check.path import (
     EVIDENCE,
     FAILED_ROUNDS,
     FAILED_ROUNDS_UNPROVEN,
-    DataPathState,
+    ForwardingCheckState,
 )
-from speaker.health.forwarding_check.prober import DataPathProber
+from speaker.health.forwarding_check.prober import ForwardingChecker
 from speaker.health.forwarding_check.probes import Notify, Replies, Resolve, Syn
 from speaker.health.forwarding_check.reachability import SILENT_ROUNDS, SILENT_ROUNDS_LOSSY
 from speaker.health.forwarding_check.reply_loss import REMEMBERED_ROUNDS
@@ -34,12 +34,12 @@ class NodeA:
 
     def __init__(self, *services):
         self.services = services or (WEB,)
-        self.prober = DataPathProber()
+        self.prober = ForwardingChecker()
         self.sent = []
         self.sees()
         for _ in range(4):
             self.round(self.syns())
-        assert self.state is DataPathState.PASSING
+        assert self.state is ForwardingCheckState.PASSING
 
     def sees(self, names="a b c", members="same", **health):
         self.world = with_health(a_world(names, *self.services, members=members), **health)
@@ -76,20 +76,20 @@ class NodeA:
 
 def test_a_burst_without_any_reply_discards_the_evidence_so_far():
     node = NodeA()
-    node.run_until(DataPathState.SUSPECT)
+    node.run_until(ForwardingCheckState.SUSPECT)
     node.round(node.syns("c"))
     node.round()
     replies_per_round = (EVIDENCE - 1) // FAILED_ROUNDS
     for _ in range(FAILED_ROUNDS):
         node.round(node.syns("c")[:replies_per_round])
-    assert node.state is DataPathState.SUSPECT
+    assert node.state is ForwardingCheckState.SUSPECT
     node.round(node.syns("c"))
-    assert node.state is DataPathState.FAILING
+    assert node.state is ForwardingCheckState.FAILING
 
 
 def test_an_inconclusive_path_tries_two_services_in_a_round():
     node = NodeA(WEB, DNS)
-    node.run_until(DataPathState.INCONCLUSIVE)
+    node.run_until(ForwardingCheckState.INCONCLUSIVE)
     probed = []
     for _ in range(2):  # One of them is a regular round.
         node.round()
@@ -105,13 +105,13 @@ def test_a_node_without_a_guard_gets_only_arp_requests_and_is_not_blamed():
         node.round()
         sent += node.sent
     assert {type(effect) for effect in sent} == {Resolve}
-    assert node.state is DataPathState.UNTESTED
+    assert node.state is ForwardingCheckState.UNTESTED
 
 
 def test_a_node_without_a_guard_is_no_control():
     node = NodeA()
     node.sees(unguarded="c")
-    node.run_until(DataPathState.SUSPECT)
+    node.run_until(ForwardingCheckState.SUSPECT)
     assert node.syns("b")
     assert not node.syns("c")
 
@@ -143,7 +143,7 @@ def test_one_report_starts_enough_bursts_for_two_cross_checks():
 def rounds_until_blamed(absence, *, forwarding):
     """Let b fail and disappear. Return in which round after its return it is told that it does not forward, if at all."""
     node = NodeA()
-    node.run_until(DataPathState.FAILING, forwarding="c")
+    node.run_until(ForwardingCheckState.FAILING, forwarding="c")
     node.sees(**absence)
     node.round(node.syns("c"))
     node.round()
