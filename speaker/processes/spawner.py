@@ -8,8 +8,8 @@ Each connection (SOCK_SEQPACKET) belongs to one child. A request is a word with 
 only response is the child's exit status. The child is killed when the connection is shut down or lost, and by the kernel when
 this process dies. An unknown request closes the connection.
 
-The sidecar is also the witness of its node's containers: it ends with them, but not with the speaker or the kubelet. Its own
-speaker asks it at SOCKET, and the others at WITNESS_PORT.
+The sidecar is also the sentinel of its node's containers: it ends with them, but not with the speaker or the kubelet. Its own
+speaker asks it at SOCKET, and the others at SENTINEL_PORT.
 """
 
 # pathlib and typing would add a third to this process's memory.
@@ -41,7 +41,7 @@ GO = b"go"
 DONE = b"done"
 CONFIGURATION = "exabgp.conf"
 NOT_STARTED = 127
-WITNESS_PORT = 17478
+SENTINEL_PORT = 17478
 """The TCP port that the sidecar holds open on the node's IP. It closes each connection unread."""
 READ_TIMEOUT_S = 5.0
 """Timeout of each read of the configuration. No other client is served meanwhile."""
@@ -84,7 +84,7 @@ class _Server:
         self._exabgp = _ExaBgp(folder)
         self._listening: socket.socket | None = None
         """The listening socket; None unless this process accepts new connections."""
-        self._witness: socket.socket | None = None
+        self._sentinel: socket.socket | None = None
         self._connections: list[socket.socket] = []
         """The open connections, the oldest first."""
         self._running: dict[socket.socket, int] = {}
@@ -95,10 +95,10 @@ class _Server:
         self._connections.append(speaker)
         self._serve()
 
-    def serve_all(self, listening: socket.socket, witness: socket.socket | None) -> None:
+    def serve_all(self, listening: socket.socket, sentinel: socket.socket | None) -> None:
         """Serve all that connect, until SIGTERM has been received and none is connected."""
         self._listening = listening
-        self._witness = witness
+        self._sentinel = sentinel
         self._serve()
 
     @property
@@ -115,14 +115,14 @@ class _Server:
                     self._handle_connection(speaker)
             if self._listening is not None and self._listening in ready:
                 self._accept(self._listening)
-            if self._witness is not None and self._witness in ready:
+            if self._sentinel is not None and self._sentinel in ready:
                 with contextlib.suppress(OSError):
-                    connection, _ = self._witness.accept()
+                    connection, _ = self._sentinel.accept()
                     connection.close()
 
     def _wait(self) -> list[socket.socket]:
         """Return the sockets that have something to read."""
-        watched = [*self._connections, self._signals, self._listening, self._witness]
+        watched = [*self._connections, self._signals, self._listening, self._sentinel]
         ready, _, _ = select.select(list(filter(None, watched)), [], [])
         return ready
 
@@ -316,15 +316,15 @@ def _is_authorized(speaker: socket.socket) -> bool:
     return user in {0, os.geteuid()}
 
 
-def _open_witness_port(address: str) -> socket.socket | None:
-    """Listen at WITNESS_PORT. BGP works without it, so a failure is only reported."""
+def _open_sentinel_port(address: str) -> socket.socket | None:
+    """Listen at SENTINEL_PORT. BGP works without it, so a failure is only reported."""
     try:
-        witness = socket.create_server((address, WITNESS_PORT), family=socket.AF_INET6 if ":" in address else socket.AF_INET)
+        sentinel = socket.create_server((address, SENTINEL_PORT), family=socket.AF_INET6 if ":" in address else socket.AF_INET)
     except OSError as error:
-        os.write(2, f"cannot listen on TCP port {WITNESS_PORT}: {error.strerror}\n".encode())
+        os.write(2, f"cannot listen on TCP port {SENTINEL_PORT}: {error.strerror}\n".encode())
         return None
-    witness.setblocking(False)
-    return witness
+    sentinel.setblocking(False)
+    return sentinel
 
 
 def main(folder: str, at: str = "") -> None:
@@ -337,7 +337,7 @@ def main(folder: str, at: str = "") -> None:
 
     require_sockets("bgp")
     node_ip = os.environ.get("METALLB_ML_BIND_ADDR")
-    witness = _open_witness_port(node_ip) if node_ip else None
+    sentinel = _open_sentinel_port(node_ip) if node_ip else None
     new = _temporary_name(at)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listening:
         before = os.umask(0)  # Root without capabilities needs the permission to connect.
@@ -345,7 +345,7 @@ def main(folder: str, at: str = "") -> None:
         os.umask(before)
         listening.listen()
         os.rename(new, at)  # From now on speakers can find it.
-        _Server(folder).serve_all(listening, witness)
+        _Server(folder).serve_all(listening, sentinel)
 
 
 if __name__ == "__main__":

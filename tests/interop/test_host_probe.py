@@ -19,7 +19,7 @@ from speaker.gossip.hosts import host_probe
 from speaker.gossip.hosts.host_probe import HostProber
 from speaker.gossip.hosts.host_sockets import PingSockets
 from speaker.gossip.messages import HostState
-from speaker.processes.spawner import WITNESS_PORT
+from speaker.processes.spawner import SENTINEL_PORT
 from tests.support.networks.hosts import nft
 from tests.support.patience import PATIENCE_S
 
@@ -74,10 +74,10 @@ def test_silence_counts_only_where_a_live_host_responds(
     [
         ((), "", True),
         ((7946,), "", False),
-        ((WITNESS_PORT,), "", False),
+        ((SENTINEL_PORT,), "", False),
         ((host_probe.KUBELET_PORT,), "", False),
-        ((), f"tcp dport {WITNESS_PORT} drop;", False),
-        ((), f"tcp dport {WITNESS_PORT} reject with tcp reset;", False),
+        ((), f"tcp dport {SENTINEL_PORT} drop;", False),
+        ((), f"tcp dport {SENTINEL_PORT} reject with tcp reset;", False),
         ((), f"tcp dport {host_probe.KUBELET_PORT} reject;", False),
     ],
 )
@@ -85,7 +85,7 @@ def test_a_host_has_stopped_only_if_it_refuses_the_ports_that_a_live_one_accepts
     firewall(hosts, n2=rules, n3=rules)
     target, control = (getattr(hosts.node(name), family) for name in ("n2", "n3"))
     with ExitStack() as stack:
-        stack.enter_context(namespaces.tcp_listener(hosts.netns("n3"), WITNESS_PORT))
+        stack.enter_context(namespaces.tcp_listener(hosts.netns("n3"), SENTINEL_PORT))
         for port in open_ports:
             stack.enter_context(namespaces.tcp_listener(hosts.netns("n2"), port))
         with namespaces.inside(hosts.netns("n1")):

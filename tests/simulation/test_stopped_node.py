@@ -6,7 +6,7 @@ import pytest
 
 from speaker.decide.time_limits import RULES_LEASE_S
 from speaker.gossip.hosts.host_probe import KUBELET_PORT
-from speaker.processes.spawner import WITNESS_PORT
+from speaker.processes.spawner import SENTINEL_PORT
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.run import run_script
 from tests.support.simulated_cluster.scripts.connections import Connections
@@ -80,7 +80,7 @@ def test_a_killed_pod_is_no_stopped_node():
 def test_a_crash_behind_firewalls_that_reject_is_no_stopped_node():
     async def script(controls):
         for node in controls.nodes:
-            node.quirks.rejected_ports = (WITNESS_PORT, KUBELET_PORT)
+            node.quirks.rejected_ports = (SENTINEL_PORT, KUBELET_PORT)
         await controls.stage.play(story.KillSpeaker(node="n1", seconds=5))
         await asyncio.sleep(15)
         assert not controls.lines(FOUND_STOPPED)
@@ -109,7 +109,7 @@ def stop_kubernetes(node):
     node.kube_proxy.is_listening = False
 
 
-def test_new_udp_flows_leave_a_stopped_node_that_the_witness_does_not_reveal():
+def test_new_udp_flows_leave_a_stopped_node_that_the_sentinel_does_not_reveal():
     async def script(controls, owner, flows):
         await controls.kill_speaker(owner)
         stop_kubernetes(owner)

@@ -18,7 +18,7 @@ from typing import Final
 from config.model import IPAddress
 from speaker.gossip.hosts.host_sockets import OpenPings
 from speaker.gossip.messages import HostState
-from speaker.processes.spawner import WITNESS_PORT
+from speaker.processes.spawner import SENTINEL_PORT
 
 KUBELET_PORT: Final = 10250
 ROUNDS: Final = 4
@@ -98,9 +98,9 @@ class HostProber:
         The sidecar outlasts a crash of the speaker and a restart of the kubelet or k3s, and the kubelet outlasts a Pod.
         A firewall can refuse too, so the live host `control` must accept.
         """
-        expected = {(target, WITNESS_PORT): False, (target, KUBELET_PORT): False}
+        expected = {(target, SENTINEL_PORT): False, (target, KUBELET_PORT): False}
         if control is not None:
-            expected |= {(control, WITNESS_PORT): True, (control, KUBELET_PORT): True}
+            expected |= {(control, SENTINEL_PORT): True, (control, KUBELET_PORT): True}
         with suppress(OSError):  # No socket could be opened.
             if await self._accepts(target, memberlist_port) is False:
                 return await asyncio.gather(*itertools.starmap(self._accepts, expected)) == list(expected.values())

@@ -12,7 +12,7 @@ from controller import settings as controller_settings
 from speaker import settings as speaker_settings
 from speaker.edges import Edges
 from speaker.health.service_proxy.proxy_client import ProxyClient
-from speaker.processes.spawner import WITNESS_PORT
+from speaker.processes.spawner import SENTINEL_PORT
 from speaker.run import Speaker
 from tests.support.simulated_cluster import netfilter, sockets, tunnel
 from tests.support.simulated_cluster.api import ApiServer
@@ -125,7 +125,7 @@ class SpeakerContainer:
 
     def accepts(self, port: int) -> bool:
         """Return whether one of the Pod's containers listens on a TCP port."""
-        if port == WITNESS_PORT:
+        if port == SENTINEL_PORT:
             has_booted_since = self.pod.sandbox_boot != self.pod.node.boots
             return self.sidecar.has_sidecar() and not (has_booted_since or self.sidecar.is_stopping)
         return not self.exited
