@@ -48,7 +48,7 @@ def switch(
     """Return the commands that replace this DaemonSet's installation, and keep the controller's `tolerations`."""
     kubectl = _kubectl(connection)
     file = saved_file(speakers)
-    folder = "manifests/" if install.is_recommended else "manifests/overlays/basic"
+    folder = "manifests/" if install.is_default else "manifests/overlays/basic"
     commands: list[str] = [shell_text("lbctl migrate save {}", [file, *words_for("lbctl", connection)])]
     if LAST_APPLIED not in metadata_map(speakers, "annotations"):  # Without it, kubectl would remove none of MetalLB's fields.
         commands.append(shell_text("{} apply set-last-applied --create-annotation -f {}", kubectl, file))

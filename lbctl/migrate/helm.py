@@ -205,12 +205,12 @@ def upgrade(
     wanted.update(dict.fromkeys(switches, True))
     if repository:
         wanted["image.repository"] = repository
-    if not install.is_recommended:
+    if not install.is_default:
         wanted[target.RECOMMENDED] = False
 
     has_registry = bool(repository or at(release.values, "image.repository", ""))
     notes = [*_notes(release), *install.notes()]
-    if install.is_recommended:
+    if install.is_default:
         notes.append(f"For the basic install, set {_key(release, target.RECOMMENDED)} to false.")
     values = {_key(release, key): value for key, value in wanted.items()}
     delivery = [] if has_registry else image_command(nodes, connection)

@@ -1,4 +1,4 @@
-"""Chooses the install that a release migrates to: the recommended one, unless the cluster or the values rule it out. Pure."""
+"""Chooses the install that a release migrates to: the default one, unless the cluster or the values rule it out. Pure."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ class Target:
     """The install after the migration."""
 
     obstacle: str
-    """Why it is only the basic install; empty if it is the recommended one."""
+    """Why it is only the basic install; empty if it is the default one."""
     platform: Platform
 
     @property
-    def is_recommended(self) -> bool:
+    def is_default(self) -> bool:
         """Whether it has fast failover and traffic steering."""
         return not self.obstacle
 
     def notes(self) -> Iterator[str]:
         """Yield what the user must know before the upgrade."""
-        if self.is_recommended:
+        if self.is_default:
             needs = "" if self.platform.kubernetes else ", which needs Kubernetes 1.30"
-            yield f"This gives the recommended install{needs}. {PERMISSIONS}"
+            yield f"This gives the default install{needs}. {PERMISSIONS}"
             yield "Open UDP port 17478 between the nodes, or failover is slower, and connections break when an IP moves."
             if self.platform.no_steering:
                 yield f"Only fast failover will work, because {self.platform.no_steering} ({WITHOUT_KUBE_PROXY})."
@@ -53,7 +53,7 @@ def _obstacle(values: Mapping[str, Any], platform: Platform) -> str:
     if platform.obstacle:
         return platform.obstacle
     if not at(values, "speaker.memberlist.enabled", default=True):
-        return "the recommended one needs memberlist, and your values set speaker.memberlist.enabled to false"
+        return "the default one needs memberlist, and your values set speaker.memberlist.enabled to false"
     if at(values, "speaker.wanConfig", default=False):
         return "speaker.wanConfig in your values turns fast failover off"
     if not at(values, "rbac.create", default=True) and not at(values, RECOMMENDED, default=False):

@@ -49,7 +49,7 @@ def test_kube_proxy_is_missing_only_beside_a_cni_that_can_replace_it(document, p
     ("document", "obstacle"),
     [(node(), ""), (node("v1.29.9"), "Kubernetes 1.30"), (node(labels={"node.openshift.io/os_id": "rhcos"}), "OpenShift")],
 )
-def test_the_exceptions_of_the_manual_rule_the_recommended_install_out(document, obstacle):
+def test_the_exceptions_of_the_manual_rule_the_default_install_out(document, obstacle):
     platform = judge([document], ["cilium-x7k2p"])
     assert obstacle in platform.obstacle
     assert bool(platform.obstacle) == bool(obstacle)

@@ -35,7 +35,7 @@ def settings(command: list[str]) -> list[str]:
     return [word for flag, word in pairwise(command) if flag == "--set"]
 
 
-def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_recommended_install() -> None:
+def test_pasting_the_plan_delivers_the_image_and_then_upgrades_to_the_default_install() -> None:
     planned = upgrade({}, node("n1", "v1.29.9"), node("n2", "v1.30.0"))
     text = "\n".join(planned.block().lines()) + "\n"
     delivery, runnable = block_in(text).splitlines()
