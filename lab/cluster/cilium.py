@@ -63,7 +63,7 @@ def install_agent(host: Host, cni: Cni) -> str:
     release = programs()
     _write_settings(host.disk, cni)
     node_cgroup = cgroups.unified() / host.cgroup
-    (host.disk / BOOT_SCRIPT).write_text(_BOOT.format(cgroup=node_cgroup), encoding="utf-8")
+    host.write(BOOT_SCRIPT, _BOOT.format(cgroup=node_cgroup))
     (host.disk / PLUGINS / "cilium-cni").symlink_to(release / "cilium-cni")
     (host.disk / "lib/cilium").mkdir(parents=True)
     (host.disk / "lib/cilium/bpf").symlink_to(release / "bpf")
