@@ -35,6 +35,8 @@ class RingQuery(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="l
     """In a poll, the buckets for which the sender's rules are loaded. An IP is left out if that is all of them."""
     survey: bool = False
     """Whether the sender has just started and asks every speaker. Otherwise it has a reason to expect connections here."""
+    waiting: bool = False
+    """Whether the sender has won the IPs, is slow to load their rules, and asks the recipient to go on answering for them."""
 
     @property
     def is_poll(self) -> bool:
@@ -61,7 +63,7 @@ class RingAnswer(msgspec.Struct, frozen=True, dict=True, tag_field="kind", tag="
     absent: dict[NodeName, dict[str, str]] = {}
     """The buckets of those `others` that have no speaker to answer for them."""
     still_answered: tuple[str, ...] = ()
-    """The IPs that the sender has lost, but for which it answers ARP and NDP until their new owner announces them."""
+    """After a query that is `waiting`, the IPs for which the sender goes on answering ARP and NDP."""
 
     @cached_property
     def buckets_by_ip(self) -> dict[IPAddress, BucketSet]:

@@ -8,7 +8,7 @@ not write to the API server: the reconcile loop collects its conflict reports.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 
@@ -53,11 +53,10 @@ class OwnershipCounters(engine.FrameCounters, Protocol):
 class MoveListener(Protocol):
     """Callbacks by which layer 2 tells traffic steering of IP moves, even those that no local election shows."""
 
-    def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
+    def attach(self, planned_moves: PlannedMoves, on_release: Callable[[], None]) -> None:
         """Connect traffic steering to layer 2.
 
-        `handing_over` is a live view of the IPs that are moving to other nodes. `on_release` sends the ARP and NDP frames
-        that waited for nftables rules.
+        `on_release` sends the ARP and NDP frames that waited for nftables rules.
         """
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
@@ -108,7 +107,7 @@ class Ownership:
             budget=budget,
             repeat_s=repeat_s,
         )
-        self.planned_moves = PlannedMoves(self._is_starting)
+        self.planned_moves = PlannedMoves()
         self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
@@ -209,10 +208,6 @@ class Ownership:
         self._engine.stop_announcing(successors)
         self._release(self.planned_moves.begin(successors, self._loop.time(), patient))
         self._wake_for_planned_moves()
-
-    def _is_starting(self, node: NodeName) -> bool:
-        health = self._gossip.speakers.health.get(node)
-        return health is not None and health.restart.loads_rules
 
     def _wake_for_planned_moves(self) -> None:
         if self.planned_moves:

@@ -8,13 +8,13 @@ not decide ownership and ignores IPs without a successor.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 
 from config.model import IPAddress, NodeName
-from speaker.decide.time_limits import PLANNED_MOVE_WAIT_S, STARTING_WAIT_S
+from speaker.decide.time_limits import BUSY_WAIT_S, PLANNED_MOVE_WAIT_S
 
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""
@@ -40,21 +40,20 @@ class Release(msgspec.Struct, frozen=True):
     waited_s: float
 
 
-class _PendingMove(msgspec.Struct, frozen=True):
+class _PendingMove(msgspec.Struct):
     to: NodeName
     at: float
     patient: bool
+    ends_by: float
 
 
 class PlannedMoves:
     """The state machine that keeps replying for an IP until its new owner has announced it.
 
     Call tick() at wake_at(). Times are seconds on a monotonic clock.
-    `is_starting` says whether a node's speaker has yet to load its first forwarding rules.
     """
 
-    def __init__(self, is_starting: Callable[[NodeName], bool] = lambda _: False) -> None:
-        self._is_starting = is_starting
+    def __init__(self) -> None:
         self._pending: dict[IPAddress, _PendingMove] = {}
         self._progress: dict[NodeName, float] = {}  # When each successor last announced an IP that it takes over.
         # Heard before a planned move: when, and by whom.
@@ -80,13 +79,23 @@ class PlannedMoves:
         for address, to in successors.items():
             known = self._pending.get(address)
             if known is None or known.to != to:
-                self._pending[address] = _PendingMove(to, now, address in patient)
+                self._pending[address] = _PendingMove(to, now, address in patient, now + MAX_WAIT_S)
             announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
             just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
             may_be_successor = announcer in {to, None}
             if just_announced and may_be_successor:
                 released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
         return released
+
+    def prolong(self, addresses: Iterable[IPAddress], successor: NodeName, now: float) -> list[IPAddress]:
+        """Begin the wait for these IPs anew, because their successor is still loading its rules. Return for which it has."""
+        prolonged = []
+        for address in addresses:
+            pending = self._pending.get(address)
+            if pending is not None and pending.patient and pending.to == successor and now < pending.at + BUSY_WAIT_S:
+                pending.ends_by = now + MAX_WAIT_S
+                prolonged.append(address)
+        return prolonged
 
     def cancel(self, addresses: Iterable[IPAddress]) -> None:
         """Stop waiting for other nodes to announce these IPs, because this node keeps them or nobody takes them."""
@@ -117,13 +126,12 @@ class PlannedMoves:
         return min(map(self._deadline, self._pending.values()), default=None)
 
     def _deadline(self, pending: _PendingMove) -> float:
-        latest = pending.at + MAX_WAIT_S
         if pending.patient:
-            return pending.at + STARTING_WAIT_S if self._is_starting(pending.to) else latest
+            return pending.ends_by
         # A successor with many IPs announces them one after another, so each of its announcements extends the wait.
         progress_at = self._progress.get(pending.to, pending.at)
         waiting_since = max(pending.at, progress_at)
-        return min(waiting_since + WAIT_S, latest)
+        return min(waiting_since + WAIT_S, pending.ends_by)
 
     def _release(self, address: IPAddress, cause: Cause, now: float) -> Release:
         pending = self._pending.pop(address)

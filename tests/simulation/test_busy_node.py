@@ -3,14 +3,16 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
-from speaker.decide.time_limits import STARTING_WAIT_S
+from speaker.decide.time_limits import BUSY_WAIT_S
 from speaker.steering.forwarding.machine.announcement_delays import MAX_DELAY_S
 from tests.support.simulated_cluster.scripts.connections import Connections
 from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
 
 STEP_S = 0.25
+FAILOVER_S = 1.5
 
 
 async def restart_busy_speaker(controls, read_s, *, connects=True):
@@ -34,8 +36,8 @@ def replying(owners, ip):
     return [node for node in owners.answering(ip) if not speaker_on(node).layer2.admission.is_delayed(ip)]
 
 
-@pytest.mark.parametrize(("read_s", "connects"), [(6, True), (25, True), (25, False)])
-def test_a_restart_breaks_nothing_and_somebody_always_answers(read_s, connects):
+@pytest.mark.parametrize(("read_s", "connects", "policy"), [(6, True, "Cluster"), (25, True, "Local"), (25, False, "Cluster")])
+def test_a_restart_breaks_nothing_and_somebody_always_answers(read_s, connects, policy):
     async def script(controls):
         ip, owners, clients = await restart_busy_speaker(controls, read_s, connects=connects)
         for step in range(round((read_s + 8) / STEP_S)):
@@ -46,7 +48,8 @@ def test_a_restart_breaks_nothing_and_somebody_always_answers(read_s, connects):
         assert owners.answering(ip) == [controls.node("n1")]
         assert [client.reset for client in clients] == [[], []]
 
-    run(layout_with_homes(3, recommended=True), script)
+    layout = layout_with_homes(3, recommended=True)
+    run(replace(layout, ips=tuple(replace(ip, policy=policy) for ip in layout.ips)), script)
 
 
 def test_the_wait_ends_when_the_other_node_dies():
@@ -56,7 +59,7 @@ def test_the_wait_ends_when_the_other_node_dies():
         (other,) = replying(owners, ip)
         assert other is not controls.node("n1")
         controls.cluster.power_off(other)
-        await asyncio.sleep(MAX_DELAY_S)
+        await asyncio.sleep(FAILOVER_S)
         assert replying(owners, ip) == [controls.node("n1")]
 
     run(layout_with_homes(3, recommended=True), script)
@@ -67,7 +70,7 @@ def test_the_wait_ends_if_conntrack_is_never_read():
         ip, owners, clients = await restart_busy_speaker(controls, 1000, connects=False)
         for client in clients:
             client.stop_sending()
-        await asyncio.sleep(STARTING_WAIT_S + 2 * MAX_DELAY_S)
+        await asyncio.sleep(BUSY_WAIT_S + 2 * MAX_DELAY_S)
         assert owners.answering(ip) == replying(owners, ip) == [controls.node("n1")]
 
     run(layout_with_homes(3, recommended=True), script)

@@ -16,6 +16,7 @@ from tests.support.simulated_cluster.story import Ip, Layout
 POWER_CUT_S = 1.5
 INGRESS = Ip(host=65, mode="layer2", policy="Local", workloads=("ingress",))
 CLUSTER = Ip(host=70, mode="layer2", policy="Cluster", workloads=("dns",))
+WEB = Ip(host=70, mode="layer2", policy="Cluster", workloads=("web",))
 FOUND_STOPPED = "result=stopped"
 
 
@@ -88,7 +89,7 @@ def test_a_crash_behind_firewalls_that_reject_is_no_stopped_node():
     assert simulate(script).breaks == []
 
 
-def with_udp_flows(script):
+def with_udp_flows(script, nodes=3, ip=WEB):
     """Run a script with the owner of an IP and its UDP flows."""
 
     async def prepared(controls):
@@ -96,11 +97,10 @@ def with_udp_flows(script):
         await asyncio.sleep(60)
         flows = Connections(controls, protocol="udp")
         flows.connect()
-        (owner,) = set(flows.open.values())
+        owner = next(iter(flows.open.values()))
         await script(controls, owner, flows)
 
-    web = Ip(host=70, mode="layer2", policy="Cluster", workloads=("web",))
-    run(Layout(nodes=3, recommended=True, web_on=("n1", "n2", "n3"), ips=(web,)), prepared)
+    run(Layout(nodes=nodes, recommended=True, web_on=("n1", "n2", "n3")[:nodes], ips=(ip,)), prepared)
 
 
 def stop_kubernetes(node):
@@ -109,7 +109,8 @@ def stop_kubernetes(node):
     node.kube_proxy.is_listening = False
 
 
-def test_new_udp_flows_leave_a_stopped_node_that_the_sentinel_does_not_reveal():
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_new_udp_flows_leave_a_stopped_node_that_the_sentinel_does_not_reveal(nodes):
     async def script(controls, owner, flows):
         await controls.kill_speaker(owner)
         stop_kubernetes(owner)
@@ -119,7 +120,26 @@ def test_new_udp_flows_leave_a_stopped_node_that_the_sentinel_does_not_reveal():
             assert serving not in {owner.name, "None"}
         assert not controls.lines(FOUND_STOPPED)
 
+    with_udp_flows(script, nodes)
+
+
+def test_a_speaker_that_hangs_moves_no_udp_flow():
+    async def script(controls, owner, flows):
+        await controls.stage.play(story.StallSpeaker(node=owner.name, seconds=20))
+        await asyncio.sleep(15)
+        assert not flows.reset
+
     with_udp_flows(script)
+
+
+def test_a_long_block_of_memberlist_moves_no_udp_flow_of_a_bgp_share():
+    async def script(controls, owner, flows):
+        controls.block_memberlist(owner)
+        await asyncio.sleep(RULES_LEASE_S + 15)
+        assert not flows.reset
+        controls.block_memberlist(owner, [])
+
+    with_udp_flows(script, ip=Ip(host=70, mode="bgp-graceful", policy="Local", direct=True, workloads=("web",)))
 
 
 @pytest.mark.parametrize("end", [Controls.kill_speaker, Controls.delete_speaker])

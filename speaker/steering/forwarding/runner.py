@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain
 from typing import Final
 
@@ -27,6 +27,7 @@ from speaker.decide.steering_facts import SteeringFacts
 from speaker.gossip.membership import Membership
 from speaker.gossip.ring_messages import Message
 from speaker.inputs.observe import Observer
+from speaker.layer2.planned_moves import PlannedMoves
 from speaker.steering.forwarding import full_conntrack, published
 from speaker.steering.forwarding.loading.loader import TICK_S, Loader, Watched
 from speaker.steering.forwarding.machine.forwarder import Forwarder
@@ -101,9 +102,9 @@ class ConnectionForwarding:
 
     # Inputs
 
-    def attach(self, handing_over: Container[IPAddress], on_release: Callable[[], None]) -> None:
+    def attach(self, planned_moves: PlannedMoves, on_release: Callable[[], None]) -> None:
         """Register the IPs that layer 2 is handing to other nodes, and a callback for when delayed announcements may go out."""
-        self._state.handing_over = handing_over
+        self._state.planned_moves = planned_moves
         self.on_release = on_release
 
     def decided(

@@ -61,7 +61,10 @@ class Answerer:
             self.deferred.append(RingQuery(query.node, tuple(map(str, later)), joining=True))
         is_all_deferred = bool(later) and not at_once
         if not is_all_deferred:
-            state.outbox += reports.answers(state, [query.node], at_once, now, is_join_query=not query.is_poll)
+            prolonged = state.planned_moves.prolong(at_once, query.node, now) if query.waiting else []
+            state.outbox += reports.answers(
+                state, [query.node], at_once, now, is_join_query=not query.is_poll, still_answered=tuple(map(str, prolonged))
+            )
 
     def _can_answer(self, query: RingQuery) -> bool:
         """Return whether this speaker knows enough to answer (reason 1)."""

@@ -67,5 +67,4 @@ class Asker:
         for node, addresses in further_nodes.items():
             self.ask(node, addresses, now)
         state.placement.follow_answer(answer, state.peers, now)
-        if not state.phase.is_ready:
-            state.announcement_delays.prolong(answer.still_answered_ips, now)
+        state.announcement_delays.prolong(answer.still_answered_ips, answer.node, now)

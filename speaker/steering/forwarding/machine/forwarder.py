@@ -127,7 +127,7 @@ class Forwarder:
                 self._rules_changed(loader_requests.RulesLoaded(), now)  # No policy is in effect.
                 state.placement.expire_fresh()  # This node's connections must be copied from conntrack to the rules again.
             case loader_requests.ConnectionsCounted():
-                has_finished_draining = state.placement.follow_count(result, state.handing_over, now)
+                has_finished_draining = state.placement.follow_count(result, state.planned_moves, now)
                 if has_finished_draining:
                     state.poll_at = now
 
@@ -157,6 +157,7 @@ class Forwarder:
         state.policies = self._policies()
 
         # Release what has waited for rules that are loaded by now.
+        state.announcement_delays.follow_stand_ins(state.peers.can_stand_in)
         state.announcement_delays.step(state.policies, state.loaded, now)
         self.answerer.answer_for_loaded_rules(now)
 

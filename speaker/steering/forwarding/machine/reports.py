@@ -29,8 +29,10 @@ def periodic_messages(state: ForwardingState, now: float) -> Outbox:
     """Return the periodic messages: a poll to each draining node, and a report to the nodes that forward to this one.
 
     A poll also tells its recipient that this node's rules are loaded, so an IP is left out until they are.
+    If its announcement waits long for that, the draining nodes are asked to go on answering for it.
     """
     to_poll: dict[NodeName, dict[IPAddress, BucketSet]] = defaultdict(dict)
+    waiting: dict[NodeName, set[IPAddress]] = defaultdict(set)
     to_report_to: set[NodeName] = set()
     for address, rings in state.review.draining.items():
         members = rings.drains.keys() & state.peers.table.members.keys()  # No other node would get the message.
@@ -38,10 +40,15 @@ def periodic_messages(state: ForwardingState, now: float) -> Outbox:
             buckets = rings.buckets_to_report()
             for node in members:
                 to_poll[node][address] = buckets
-        if _must_report(rings, state.me) or address in state.handing_over:
+        elif state.announcement_delays.is_slow(address, now):
+            for node in members:
+                waiting[node].add(address)
+        if _must_report(rings, state.me):
             drained_here = rings.drained_by(state.me)
             to_report_to |= rings.others_in(drained_here)
     outbox: Outbox = [(node, _poll(state.me, to_poll[node])) for node in sorted(to_poll)]
+    for node in sorted(waiting):
+        outbox.append((node, RingQuery(state.me, sorted_texts(frozenset(waiting[node])), joining=True, waiting=True)))
     if to_report_to:
         outbox += answers(state, sorted(to_report_to), asked=(), now=now)
     return outbox
@@ -60,6 +67,7 @@ def answers(
     now: float,
     *,
     is_join_query: bool = False,
+    still_answered: tuple[str, ...] = (),
 ) -> Iterator[tuple[NodeName, RingAnswer]]:
     """Yield the answer for each recipient, about the `asked` IPs and the IPs that this node drains.
 
@@ -84,7 +92,6 @@ def answers(
     absent = _without_speaker(state, reported, now)
     in_use = {ip: rings for ip, rings in counted.items() if rings.own_drain is not None and rings.own_drain.counts}
     without_connections = dict.fromkeys(counted, 0)
-    still_answered = tuple(str(ip) for ip in state.review.drained_here if ip in state.handing_over)
     for to in recipients:
         connections = without_connections | {ip: _connections_for(to, rings, state.me) for ip, rings in in_use.items()}
         others = tuple(sorted(in_same_rings - {to}))  # The sender of a join query asks these nodes next.

@@ -11,12 +11,13 @@ Example: an IP has just moved from node a to this node. The fields change in thi
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container
+from collections.abc import Collection
 
 from config.model import IPAddress, NodeName
 from speaker.decide.peer_table import PeerTable
 from speaker.decide.world import World
 from speaker.gossip.ring_messages import Outbox
+from speaker.layer2.planned_moves import PlannedMoves
 from speaker.steering.forwarding.machine.announcement_delays import AnnouncementDelays
 from speaker.steering.forwarding.machine.review import Review
 from speaker.steering.forwarding.model.loader_requests import RulesLoaded
@@ -51,8 +52,8 @@ class ForwardingState:
         """The queries that other speakers have yet to answer."""
         self.announcement_delays = AnnouncementDelays()
         """The IPs whose announcement waits for their rules."""
-        self.handing_over: Container[IPAddress] = ()
-        """A live view of the lost IPs for which this node still answers ARP and NDP."""
+        self.planned_moves = PlannedMoves()
+        """Layer 2's record of the lost IPs for which this node still answers ARP and NDP."""
         self.policies: Policies | None = None
         """How each IP is to be forwarded, as last requested from the rule loader; None while the rules must not change."""
         self.loaded = RulesLoaded()

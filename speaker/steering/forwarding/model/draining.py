@@ -68,9 +68,9 @@ class PeerDrain(msgspec.Struct, gc=False):  # There may be one for each node and
     """Until when a faulty node gets TCP packets."""
 
     @property
-    def udp_ends_at(self) -> float:
-        """When UDP begins to skip the node. Its rules, which send a new flow back, last only so long without a speaker."""
-        return min(self.udp_until, self.heard_at + RULES_LEASE_S)
+    def rules_end_at(self) -> float:
+        """When the node's rules expire if its speaker runs no more."""
+        return self.heard_at + RULES_LEASE_S
 
     def follow_link(self, fault: DrainFault | None, *, reported_unreliable: bool) -> None:
         """Record whether the draining node's link flaps or loses packets. While it is unreachable, its last report counts."""

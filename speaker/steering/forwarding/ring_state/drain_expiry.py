@@ -56,10 +56,8 @@ def _expire_others(rings: Rings, timeout_s: float, now: float) -> float:
         ends_at = min(drain.tcp_until, drain.heard_at + timeout_s)  # `tcp_until` is infinite for a node without a fault.
         if now >= ends_at:
             rings.remove(node, ALL, now)
-        elif now < drain.udp_ends_at:  # UDP may skip the node earlier.
-            due_at = min(due_at, ends_at, drain.udp_ends_at)
-        else:
-            due_at = min(due_at, ends_at)
+        else:  # UDP may skip the node earlier.
+            due_at = min(due_at, ends_at, *(at for at in (drain.udp_until, drain.rules_end_at) if now < at))
     return due_at
 
 

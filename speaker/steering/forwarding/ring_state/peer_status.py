@@ -21,7 +21,8 @@ from typing import Final
 from config.model import IPAddress, NodeName
 from speaker.decide.direct_return import Shares
 from speaker.decide.health import UNRELIABLE_LINK, Check, NodeHealth, Steers
-from speaker.decide.peer_table import Host, PeerTable, PodSign, SpeakerState
+from speaker.decide.peer_table import Host, PeerTable
+from speaker.decide.serving import serves
 from speaker.decide.time_limits import FORWARD_TO_LOST_S
 from speaker.decide.world import World
 from speaker.steering.forwarding.model.draining import DrainFault
@@ -55,7 +56,8 @@ class PeerStatus:
     def liveness(self, node: NodeName) -> Hashable:
         """Return all that a drain's review reads from `table` about a node, in order to notice a change."""
         row = self.table[node]
-        return (node in self.table.members, row.host, row.silent_at, self.table.is_shutting_down(node))
+        is_member = node in self.table.members
+        return (is_member, row.host, row.silent_at, row.pod, row.exited_unnoticed, self.table.is_shutting_down(node))
 
     def outdated_among(self, nodes: frozenset[NodeName]) -> frozenset[NodeName]:
         """Return those of these nodes that have outdated rules."""
@@ -74,13 +76,14 @@ class PeerStatus:
         """Return whether a node has no speaker, or one that has yet to load its own rules."""
         return not self.has_speaker(node) or self._health(node).restart.loads_rules
 
-    def has_stopped(self, node: NodeName) -> bool:
-        """Return whether a node's host has outlasted its speaker, and no kubelet has reported that as a crash.
-
-        Its Pods and kube-proxy's rules may then be gone too.
-        """
+    def has_exited(self, node: NodeName) -> bool:
+        """Return whether a node's speaker is known to run no more."""
         row = self.table[node]
-        return row.speaker is SpeakerState.DEAD and row.host_outlasted_speaker and row.pod is not PodSign.CRASHED
+        return row.is_gone and not row.may_only_be_silent
+
+    def can_stand_in(self, node: NodeName, address: IPAddress) -> bool:
+        """Return whether a node serves an IP without any fault, so that nobody is better off if its successor hurries."""
+        return self.has_speaker(node) and not self._health(node).faults_for(address) and serves(node, address, self.world)
 
     def may_answer(self, node: NodeName) -> bool:
         """Return whether a query to a node is worth sending: its speaker is reachable, and not known to lack forwarding."""

@@ -41,7 +41,9 @@ def policy_for(
     skip_all_peers = UdpBypass(draining_peers)
     # If direct server return has ended for a BGP IP, every node serves what the router sends it, and so would keep a new UDP
     # flow instead of sending it back.
-    bypass = skip_all_peers if is_formerly_routed else udp_bypass(address, rings, with_forwarding_off, peers, now)
+    bypass = skip_all_peers
+    if not is_formerly_routed:
+        bypass = udp_bypass(address, rings, with_forwarding_off, peers, now, has_shares=shares is not None)
 
     # The shares of direct server return are *established* once every node that serves the IP has some rules for it.
     has_established_shares = shares is not None and not placement.is_starting(address)

@@ -6,7 +6,7 @@ therefore visits each draining node, and comes back if none knows it.
 Example: an IP has moved from node a to node b, and a's link then starts to lose packets. If b kept forwarding UDP to a, all new
 flows would suffer. If b skips a, only a's old flows break. So UDP skips every node that may not send a packet back:
 
-    on all ports   it has forwarding turned off, has failed or stopped, is shutting down, or has an unreliable link
+    on all ports   it has forwarding turned off, has failed or has no rules, is shutting down, or has an unreliable link
     on one port    the port's Service is Local, and has no ready Pod there
     on port 53     it is merely suspected to have failed
 """
@@ -27,14 +27,17 @@ from speaker.steering.forwarding.ring_state.peer_status import PeerStatus
 
 
 def udp_bypass(
-    address: IPAddress, rings: Rings, without_rules: frozenset[NodeName], peers: PeerStatus, now: float
+    address: IPAddress, rings: Rings, without_rules: frozenset[NodeName], peers: PeerStatus, now: float, *, has_shares: bool
 ) -> UdpBypass:
     """Return the draining nodes that UDP packets skip, for each port. The nodes `without_rules` have forwarding turned off."""
     if not rings.drains:
         return NO_BYPASS
     skipped_on_all_ports = set(without_rules)
     for node, drain in rings.drains.items():
-        has_failed = now >= drain.udp_ends_at or peers.has_stopped(node)
+        has_failed = now >= drain.udp_until  # It has a fault, and the grace period for a false alarm is over.
+        has_failed |= peers.has_exited(node) and now >= drain.rules_end_at
+        # A sole owner has no rules at all. It would keep each new flow, although its Pods may have gone with its speaker.
+        has_failed |= peers.table[node].exited_unnoticed and drain.connections is None and not has_shares
         if has_failed or peers.table.is_shutting_down(node) or drain.has_unreliable_link:
             skipped_on_all_ports.add(node)
 

@@ -84,7 +84,7 @@ class Node:
         return self.forwarder.state.loaded.in_effect
 
     def kernel_reports(self, result, handing_over=()) -> None:
-        self.forwarder.state.handing_over = handing_over
+        self.forwarder.state.planned_moves = handing_over
         self.forwarder.follow_kernel(result, self.now)
 
     def elect(self, *candidates: str, shares=None, sharers=(), nodes=None, complete=True) -> None:
@@ -387,11 +387,11 @@ def test_packets_go_to_a_previous_owner_until_it_is_lost_or_broken_for_this_ip(h
     node.hosts, node.health[FIRST] = hosts or node.hosts, replace(node.health[FIRST], faults=(fault,) if fault else ())
     node.elect(SECOND, THIRD)
     node.step()
-    udp_lasts_s = min(lasts_s, RULES_LEASE_S)  # The node never reports.
+    udp_lasts_s = lasts_s if hosts is None else min(lasts_s, RULES_LEASE_S)  # Its rules expire without a speaker.
     assert node.step(udp_lasts_s - 0.1)
     assert node.loaded[VIP].udp
     assert node.step(lasts_s - udp_lasts_s)
-    assert node.loaded[VIP].udp == (lasts_s < RULES_LEASE_S)
+    assert node.loaded[VIP].udp == (udp_lasts_s == lasts_s)
     assert node.forwarder.wake_at(node.now) <= node.now + POLL_INTERVAL_S
     assert not node.step(0.2)
 
