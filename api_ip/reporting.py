@@ -32,7 +32,8 @@ class Reporter:
 
     def election(self, now: float, election: Election, rank: Rank, link: Snapshot) -> None:
         """Record the state after a step of the election."""
-        self.problem(Problem.FOREIGN_HOST, _foreign_host(election.foreign_host(now), link.mac))
+        if now >= election.knows_other_nics_at:
+            self.problem(Problem.FOREIGN_HOST, _foreign_host(election.foreign_host(now), link.mac))
         interface_fault = link.fault
         if not interface_fault and election.cut_off(now):
             interface_fault = f"another NIC hears the holder, but {self.status.interface} does not"
