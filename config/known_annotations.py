@@ -92,7 +92,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 f"{OWN_PREFIX}direct-server-return",
                 "true",
-                "Nodes divide the IP's connections among them. With BGP, connections then survive a rehash. "
+                "Nodes divide the IP's connections among them. "
                 "Needs traffic steering, and in layer 2 mode externalTrafficPolicy: Local.",
             ),
             Annotation(
@@ -155,8 +155,7 @@ ANNOTATIONS: Final[Mapping[str, tuple[Annotation, ...]]] = MappingProxyType(
             Annotation(
                 ROUTE_FAILOVER,
                 "true",
-                "Routers leave a dead node without BFD, and connections survive a rehash. Routes get a MED, so nothing else "
-                "may advertise the same IPs.",
+                "Routers leave a dead node without BFD. Routes get a MED, so nothing else may advertise the same IPs.",
             ),
             Annotation(WEIGHT, "endpoints", "Weight routes by each node's endpoint count, for externalTrafficPolicy: Local."),
         ),

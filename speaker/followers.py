@@ -6,18 +6,9 @@ Node health, the return path and traffic steering subclass Follower in subsystem
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
 
 from config.model import ServiceKey
-from speaker.decide.plan import Decision
-
-
-class Change(NamedTuple):
-    """A Service's layer 2 decision before and after a batch. None means that the Service does not exist."""
-
-    key: ServiceKey
-    before: Decision | None
-    after: Decision | None
+from speaker.decide.plan import Change
 
 
 class Follower:

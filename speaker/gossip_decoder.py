@@ -8,7 +8,6 @@ import msgspec
 
 from config.model import NodeName
 from speaker.gossip.messages import Findings, SamplesAnswer, SamplesQuery, ShutdownNotice, SpeakerInfo, StickyMessage, Vote
-from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.health.reports import messages as health
 
 INFO_LENGTH_MAX: Final = 4096
@@ -21,8 +20,6 @@ type Message = (
     | Vote
     | SamplesQuery
     | SamplesAnswer
-    | RingQuery
-    | RingAnswer
     | tuple[NodeName, health.Message]
 )
 _DECODER: Final = msgspec.json.Decoder(Message)
@@ -32,11 +29,6 @@ def decode(payload: bytes) -> Message | None:
     """Return the message; None for a malformed one, or one of another program or a later release."""
     try:
         message: Message = _DECODER.decode(payload)
-        # Reading the parsed fields validates them.
-        if isinstance(message, RingQuery | RingAnswer):
-            _ = message.buckets_by_ip
-        if isinstance(message, RingAnswer):
-            _ = message.absent_buckets
     except msgspec.DecodeError, ValueError:
         return None
     is_too_long = isinstance(message, SpeakerInfo) and len(payload) > INFO_LENGTH_MAX

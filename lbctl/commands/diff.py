@@ -48,7 +48,7 @@ def _names(names: Sequence[str]) -> str:
 def render(predicted: Outcome | None, output: str, not_forwarding: Sequence[str] = ()) -> int:
     """Print the effects; return the exit status: 0 no change, 1 a Service changes or an object is rejected, 2 unknown.
 
-    A layer 2 move to or from one of the nodes `not_forwarding` gets a warning.
+    A move of connections to or from one of the nodes `not_forwarding` gets a warning.
     """
     if predicted is None:
         print("lbctl: cannot predict the result without read access to Services, Nodes, Namespaces and all configuration")
@@ -66,13 +66,17 @@ def render(predicted: Outcome | None, output: str, not_forwarding: Sequence[str]
 
 
 def _nodes_in_moves(effects: Sequence[Effect]) -> set[str]:
-    """Return the nodes between which a layer 2 IP moves."""
+    """Return the nodes between which connections move: with a layer 2 IP, or because a router gets other next hops."""
     nodes: set[str] = set()
     for effect in effects:
         old_node = effect.before.node
         new_node = effect.after.node
         if old_node and new_node and old_node != new_node:
             nodes.update((old_node, new_node))
+        for peer, before in effect.before.routers.items():
+            after = effect.after.routers.get(peer, ())
+            if before and after and set(before) != set(after):
+                nodes.update(before, after)
     return nodes
 
 

@@ -27,11 +27,14 @@ class NftTable(Protocol):
     async def check(self, rules: Ruleset) -> None:
         """Verify rules without committing them."""
 
-    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
+    async def load(self, rules: Ruleset) -> None:
         """Replace the table's content."""
 
     def renew(self) -> bool:
         """Renew the lease; return False if the table is gone."""
+
+    def send(self, payload: bytes) -> None:
+        """Send a datagram to the rules."""
 
     async def listing(self) -> str:
         """Return the table as text."""
@@ -44,9 +47,6 @@ class NftTable(Protocol):
 
     async def discard(self, name: str, elements: Collection[object]) -> None:
         """Remove elements from a set."""
-
-    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
-        """Move elements to another set in one transaction."""
 
     def close(self) -> None:
         """Stop renewing the lease."""
@@ -63,9 +63,6 @@ class Conntrack(Protocol):
 
     async def translations(self) -> set[Translation]:
         """Return the destination NATs of the open TCP connections."""
-
-    async def delete_closed(self, addresses: Collection[IPAddress]) -> None:
-        """Delete the TIME_WAIT entries of these IPs."""
 
     async def delete_flows(self, doomed: Collection[FlowGroup]) -> None:
         """Delete these flows."""

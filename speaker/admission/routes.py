@@ -30,7 +30,7 @@ RULES_POLL_S: Final = 0.1
 def _others_may_steer(world: World) -> bool:
     """Return whether any node may be running traffic steering.
 
-    Where none does, as with a proxy that has no health port, direct server return is off, so no route waits for its rules.
+    Where none does, as with a proxy that has no health port, nothing is forwarded, so no route waits for its rules.
     """
     if world.join_wait:
         return True
@@ -113,7 +113,7 @@ class RouteAdmission:
         if world.join_wait:
             proxy_deadline = max(proxy_deadline, self._proxy_gate.boot_deadline())
         rules_deadline = 0.0
-        lacks_rules = bool(service.direct_return) and self._admission.is_steering_starting()
+        lacks_rules = self._admission.is_steering_starting()
         if lacks_rules and _others_may_steer(world) and successors.others_may_advertise(service, world):
             rules_deadline = self._rules_deadlines.setdefault(service.key, now + READY_WAIT_S)
         crashed_node = sharing.better_crashed_node(service, world)

@@ -44,10 +44,6 @@ class Shares(msgspec.Struct, frozen=True, dict=True, weakref=True):
     waiting: bool = False
     absent: Mapping[NodeName, int] = {}
     """The ready endpoints of the nodes that are left out."""
-    routed: bool = False
-    """Whether a BGP router sends the IP's packets to any node."""
-    announced: bool = False
-    """Whether layer 2 announces a `routed` IP too. The announcing node is then one more node at which its packets arrive."""
     router_waits: bool = False
     """Whether the router keeps sending to a silent node for its hold time, because there is no BFD and no route failover."""
     survives_rehash: bool = False
@@ -62,12 +58,6 @@ class Shares(msgspec.Struct, frozen=True, dict=True, weakref=True):
     def ratios(self) -> Mapping[NodeName, float]:
         """The fraction of the IP's connections that each node serves."""
         return {node: len(share) / buckets.BUCKETS for node, share in self.assignment.items()}
-
-    def among(self, weights: Mapping[NodeName, int]) -> Assignment:
-        """Return the hash buckets of connections that each node would get if only the nodes in `weights` served the IP."""
-        all_nodes = {**self.absent, **self.weights}
-        absent = {node: count for node, count in all_nodes.items() if node not in weights}
-        return buckets.assign(weights, absent)
 
 
 _IN_USE: Final = WeakValueDictionary[str, Shares]()

@@ -23,8 +23,8 @@ EVERY_RANGE: Final = 0
 class SteeringFacts(msgspec.Struct, frozen=True, array_like=True):
     """What a node publishes about its ability to serve forwarded packets."""
 
-    has_tunnel: bool = False
-    """Whether it has set up its end of the tunnel, and so should answer tests through it."""
+    has_rings: bool = False
+    """Whether it has the tunnel of 0.15.0, which answers other tests. The fields are sent by position, so this one stays."""
     unnumbered: tuple[int, ...] = ()
     """The range_ids() of the pool ranges whose traffic arrives on a link where the node has no address."""
     unrouted: tuple[int, ...] = ()
@@ -33,6 +33,10 @@ class SteeringFacts(msgspec.Struct, frozen=True, array_like=True):
     """The subnet_id() of the subnets on its links without carrier."""
     conntrack_full: bool = False
     """Whether a full conntrack table explains its NotForwarding. It then drops new connections, but serves the open ones."""
+    has_tunnel: bool = False
+    """Whether it has set up its end of the tunnel, and so should answer tests through it."""
+    drains: bool = False
+    """Whether it may have connections to IPs, or in buckets, whose new connections go to other nodes."""
 
     def is_unplugged(self, subnets: Iterable[Network]) -> bool:
         """Return whether the node's link in one of these subnets is dead."""

@@ -27,8 +27,6 @@ KEEP_UDP_FLOWS_S: Final = PAUSE_S + 1.0
 
 PLANNED_MOVE_WAIT_S: Final = 10.0
 """How long a node that still serves an IP waits for its successor. A Pod's `preStop` sleep should be as long."""
-BUSY_WAIT_S: Final = 60.0
-"""How long a successor can have that wait begin anew while it reads conntrack. A million connections take half as long."""
 READY_WAIT_S: Final = PLANNED_MOVE_WAIT_S - 3.0
 """How long the successor may wait until it can serve. Even with a last health check, that is less than PLANNED_MOVE_WAIT_S."""
 

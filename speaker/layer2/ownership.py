@@ -53,11 +53,8 @@ class OwnershipCounters(engine.FrameCounters, Protocol):
 class MoveListener(Protocol):
     """Callbacks by which layer 2 tells traffic steering of IP moves, even those that no local election shows."""
 
-    def attach(self, planned_moves: PlannedMoves, on_release: Callable[[], None]) -> None:
-        """Connect traffic steering to layer 2.
-
-        `on_release` sends the ARP and NDP frames that waited for nftables rules.
-        """
+    def attach(self, on_release: Callable[[], None]) -> None:
+        """Connect traffic steering to layer 2. `on_release` sends the ARP and NDP frames that waited for nftables rules."""
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
         """Called before this node announces IPs that it already has again, so that forwarding rules can be loaded first."""
@@ -111,7 +108,7 @@ class Ownership:
         self._memberlist = memberlist
         self._moves = moves
         if moves is not None:
-            moves.attach(self.planned_moves, self._engine.send_held)
+            moves.attach(self._engine.send_held)
         self._handed_over = asyncio.Event()
         self.defense = Defense(sticky_table.me)
         self._healed_partitions = 0

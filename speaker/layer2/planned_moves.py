@@ -14,7 +14,7 @@ from enum import StrEnum
 import msgspec
 
 from config.model import IPAddress, NodeName
-from speaker.decide.time_limits import BUSY_WAIT_S, PLANNED_MOVE_WAIT_S
+from speaker.decide.time_limits import PLANNED_MOVE_WAIT_S
 
 WAIT_S = 1.0
 """How long a successor may take to announce its first address, or the next one."""
@@ -40,11 +40,10 @@ class Release(msgspec.Struct, frozen=True):
     waited_s: float
 
 
-class _PendingMove(msgspec.Struct):
+class _PendingMove(msgspec.Struct, frozen=True):
     to: NodeName
     at: float
     patient: bool
-    ends_by: float
 
 
 class PlannedMoves:
@@ -79,23 +78,13 @@ class PlannedMoves:
         for address, to in successors.items():
             known = self._pending.get(address)
             if known is None or known.to != to:
-                self._pending[address] = _PendingMove(to, now, address in patient, now + MAX_WAIT_S)
+                self._pending[address] = _PendingMove(to, now, address in patient)
             announced_at, announcer = self._announcements.get(address, (float("-inf"), None))
             just_announced = now - announced_at <= EARLY_ANNOUNCEMENT_S
             may_be_successor = announcer in {to, None}
             if just_announced and may_be_successor:
                 released.append(self._release(address, Cause.SUCCESSOR_HEARD, now))
         return released
-
-    def prolong(self, addresses: Iterable[IPAddress], successor: NodeName, now: float) -> list[IPAddress]:
-        """Begin the wait for these IPs anew, because their successor is still loading its rules. Return for which it has."""
-        prolonged = []
-        for address in addresses:
-            pending = self._pending.get(address)
-            if pending is not None and pending.patient and pending.to == successor and now < pending.at + BUSY_WAIT_S:
-                pending.ends_by = now + MAX_WAIT_S
-                prolonged.append(address)
-        return prolonged
 
     def cancel(self, addresses: Iterable[IPAddress]) -> None:
         """Stop waiting for other nodes to announce these IPs, because this node keeps them or nobody takes them."""
@@ -126,12 +115,13 @@ class PlannedMoves:
         return min(map(self._deadline, self._pending.values()), default=None)
 
     def _deadline(self, pending: _PendingMove) -> float:
+        latest = pending.at + MAX_WAIT_S
         if pending.patient:
-            return pending.ends_by
+            return latest
         # A successor with many IPs announces them one after another, so each of its announcements extends the wait.
         progress_at = self._progress.get(pending.to, pending.at)
         waiting_since = max(pending.at, progress_at)
-        return min(waiting_since + WAIT_S, pending.ends_by)
+        return min(waiting_since + WAIT_S, latest)
 
     def _release(self, address: IPAddress, cause: Cause, now: float) -> Release:
         pending = self._pending.pop(address)

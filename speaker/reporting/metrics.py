@@ -92,7 +92,7 @@ class SteeringMetrics:
         )
         self.connections = Gauge(
             "metallb_speaker_steering_forwarded_connections",
-            "Open connections that this node forwards to the nodes that announced its IPs before.",
+            "Open connections that still pass through this node, although their new ones go to other nodes.",
             registry=registry,
         )
         self.services = Gauge(

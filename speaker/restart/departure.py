@@ -36,8 +36,8 @@ class Departure(StrEnum):
     cause         layer 2 IPs                        routes      forwarding rules
     POD_DELETED   move, if another node is as good   retained    stay, except in an uninstall
     POD_STAYS     move, if another node is as good   withdrawn   stay
-    NODE_LEAVES   move                               withdrawn   removed
-    NO_POD        move                               retained    stay with the routes
+    NODE_LEAVES   move                               withdrawn   stay if the node may have connections
+    NO_POD        move                               retained    the same, and with the routes
     """
 
     POD_DELETED = "podDeleted"

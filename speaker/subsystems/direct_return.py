@@ -31,16 +31,8 @@ class DirectReturnSubsystem:
 
     @property
     def shares(self) -> Mapping[IPAddress, Shares]:
-        """How direct server return divides each IP's connections among the nodes.
-
-        The mapping stays the same object until its content changes.
-        """
+        """How direct server return divides each IP's connections among the nodes."""
         return _NO_SHARES if self._part is None else self._part.shares
-
-    @property
-    def is_in_bulk(self) -> bool:
-        """Whether many more shares are about to follow, in a few quick batches."""
-        return self._part is not None and self._part.is_in_bulk
 
     def has_work(self) -> bool:
         """Return whether some Service's shares have yet to be recomputed."""
@@ -52,10 +44,10 @@ class DirectReturnSubsystem:
         if not self._is_wanted:
             self._is_wanted = any(services[key].direct_return for key in changed if key in services)
 
-    def sync(self, decided: Collection[ServiceKey]) -> None:
-        """Recompute how connections are divided among the nodes, for the Services in `decided` and one batch of others."""
+    def sync(self, decided: Collection[ServiceKey]) -> Collection[IPAddress]:
+        """Recompute the shares of the Services in `decided` and of one batch of others. Return the IPs with new shares."""
         if not self._is_wanted:
-            return
+            return ()
         context = self._context
         if self._part is None:
             self._part = optional.DirectReturn(
@@ -64,7 +56,7 @@ class DirectReturnSubsystem:
                 self._api.l2_status.warn,
                 context.metrics.steering.shares,
             )
-        self._part.sync(self._api.observer.world, decided)
+        return self._part.sync(self._api.observer.world, decided)
 
     def status(self) -> DirectReturnStatus:
         """Return the state for /status."""

@@ -18,7 +18,6 @@ from speaker.gossip.hosts.api_servers import DeadApiServers
 from speaker.gossip.hosts.runner import Hosts
 from speaker.gossip.membership import Membership
 from speaker.gossip.messages import Findings, SamplesAnswer, SamplesQuery, ShutdownNotice, SpeakerInfo, StickyMessage, Vote
-from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.health.checks import HealthChecker
 from speaker.health.link.reliability import Reliability
 from speaker.health.preempt_delay.preempt_runner import PreemptRunner
@@ -96,8 +95,6 @@ class Reactions(msgspec.Struct, frozen=True):
                     self.preempt.member_missed(member)
                 if self.preempt:
                     self.preempt.member_joined(member)
-                if self.steering:
-                    self.steering.forwarding.member_joined()
                 if self.route_failover:
                     self.route_failover.member_joined(member)
                 if self.fast_failover:
@@ -137,8 +134,6 @@ class Reactions(msgspec.Struct, frozen=True):
                 self.hosts.receive(message)
             case Vote() if self.fast_failover:
                 self.fast_failover.receive(message)
-            case RingQuery() | RingAnswer() if self.steering:
-                self.steering.forwarding.receive(message)
             case SamplesQuery() | SamplesAnswer() if self.workloads:
                 soon(self.workloads.receive, message)
             case (sender, about_health):  # Only health messages are decoded into a pair.

@@ -21,19 +21,12 @@ from lab.waiting import wait_for
 from tests.cluster.speakers import logs, wait_until_settled
 
 
-def rules(cluster: Cluster, node: str) -> str:
-    return "".join(
-        cluster.run(node, "nft", "list", "table", family, "metallb-py", check=False) for family in ("netdev", "inet")
-    )
+def redirects(cluster: Cluster, node: str) -> str:
+    return cluster.run(node, "nft", "list table inet metallb-py", check=False)
 
 
-def handles(cluster: Cluster, node: str) -> list[str]:
-    """Return the handles of the forwarding rules, which change with every commit."""
-    return re.findall(r"# handle \d+", cluster.run(node, "nft", "--handle", "list table netdev metallb-py"))
-
-
-def lease_s(cluster: Cluster, node: str, family: str = "netdev") -> int:
-    listed = json.loads(cluster.run(node, "nft", "--json", f"list set {family} metallb-py lease"))
+def lease_s(cluster: Cluster, node: str) -> int:
+    listed = json.loads(cluster.run(node, "nft", "--json", "list set inet metallb-py lease"))
     return sum(one["elem"]["expires"] + 1 for one in listed["nftables"][1]["set"].get("elem", ()))
 
 
@@ -82,8 +75,8 @@ def wait_until_all_succeed(cluster: Cluster, ip: str) -> None:
         wait_for(lambda: clean_for_s({ip: attempts}, since) >= 1, f"all connections to {ip} to succeed")
 
 
-def wait_until_idle(cluster: Cluster) -> None:
-    wait_for(lambda: not any(rules(cluster, node) for node in cluster.nodes), "the tables to go", retry=CommandError)
+def wait_until_no_redirects(cluster: Cluster) -> None:
+    wait_for(lambda: not any(redirects(cluster, node) for node in cluster.nodes), "the redirects to end", retry=CommandError)
 
 
 def wait_for_profile(cluster: Cluster, profile: str) -> None:

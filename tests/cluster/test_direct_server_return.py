@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections import Counter
 
 import pytest
@@ -24,13 +23,11 @@ from tests.cluster.steering import (
     delete_untranslated_flows,
     event,
     expose,
-    handles,
     lasting_owner,
     owner,
-    rules,
     wait_for_profile,
     wait_until_all_succeed,
-    wait_until_idle,
+    wait_until_no_redirects,
 )
 from tests.support.marks import long, recommended
 
@@ -71,7 +68,7 @@ def test_all_nodes_serve_and_only_a_dead_nodes_connections_break(cluster: Cluste
         held.open(30)
         cluster.kubectl("annotate", "service/shared", f"{DIRECT_RETURN}-")
         wait_until_served_by(cluster, ip, {victim}, held)
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
     cluster.wait_nodes()
 
 
@@ -196,11 +193,6 @@ def test_ipv6_affinity_shared_ip_and_source_ranges(
     wait_until_all_succeed(cluster, sticky)
     with connections(cluster, sticky) as held:
         assert len(held.open(30)) == 1
-
-    wait_for(lambda: not any("record" in rules(cluster, node) for node in cluster.nodes), "the last share to drain")
-    before = [handles(cluster, node) for node in cluster.nodes]
-    time.sleep(5)  # Ten renewals of the lease.
-    assert [handles(cluster, node) for node in cluster.nodes] == before
 
     cluster.kubectl("annotate", "service/closed", f"{DIRECT_RETURN}-")
     event(cluster, "DirectServerReturnUnavailable", "default/closed shares the IP")

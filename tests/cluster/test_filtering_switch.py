@@ -32,6 +32,7 @@ from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
+from speaker.steering.forwarding.lap.ips import SETTLE_S
 from tests.cluster.gateways import change_default_routes, default_routes
 from tests.cluster.steering import delete_untranslated_flows, wait_for_profile
 from tests.support.marks import LONG, long
@@ -171,11 +172,14 @@ class FilteredSite(Cluster):
 class RoutedSite(FilteredSite):
     """The Services use BGP with route failover. The router has ECMP and no BFD."""
 
-    def advertise(self):
+    def peer(self):
         self.cluster.start_bird(graceful_restart_s=120)
         advertisement = custom_resource("BGPAdvertisement", "all")
         advertisement["metadata"]["annotations"] = {ROUTE_FAILOVER: "true"}
         self.configure([bgp_peer(self.cluster, enableGracefulRestart=True, dualStackAddressFamily=True), advertisement])
+
+    def advertise(self):
+        self.peer()
         router = self.topology.routers[0]
         for pool, gateway in zip(OFF_LINK, (router.ip, router.ip6), strict=True):
             self.ip(CLIENT, f"route replace {pool} via {gateway}")
@@ -190,6 +194,20 @@ class RoutedSite(FilteredSite):
     def wait_until_calm(self):
         wait_for(self.all_send_one_med, "route failover on all nodes")
         super().wait_until_calm()
+
+
+class PlainBgpSite(RoutedSite):
+    """MetalLB's plain BGP configuration, without any annotation or graceful restart."""
+
+    def peer(self):
+        self.cluster.start_bird()
+        self.configure([bgp_peer(self.cluster, dualStackAddressFamily=True), custom_resource("BGPAdvertisement", "all")])
+
+    def wait_until_calm(self):
+        def is_routed_to_all():
+            return all(len(hops) == len(self.nodes) for hops in self.next_hops(self.shared_ips()).values())
+
+        wait_for(is_routed_to_all, "routes from all nodes")
 
 
 def echo_container(name):
@@ -224,7 +242,7 @@ def maintain(site):
         site.wait_until_calm()
 
 
-def roll_out(site):
+def roll_out(site, names=None):
     """Meanwhile the client keeps forgetting its neighbors, so that somebody must answer ARP and NDP at all times."""
 
     def is_rolled_out():
@@ -234,7 +252,7 @@ def roll_out(site):
         return site.has_settled_pods(SYSTEM)
 
     (daemon_set,) = site.user.list("DaemonSet", namespace=SYSTEM)
-    with site.measure("rollout", names=site.ips):
+    with site.measure("rollout", names=names or site.ips):
         events.update(site, daemon_set["metadata"]["name"], namespace=SYSTEM)
         wait_for(is_rolled_out, "the speakers' rollout", retry=CommandError)
         site.wait_until_calm()
@@ -335,6 +353,20 @@ def test_route_failover_sends_no_foreign_frame(empty_cluster, switch):
     site = RoutedSite(empty_cluster, switch)
     site.install()
     play_all_events(site)
+    assert site.faults == []
+
+
+@pytest.mark.needs("bird")
+def test_with_plain_bgp_maintenance_and_a_rollout_break_nothing(empty_cluster, switch):
+    site = PlainBgpSite(empty_cluster, switch)
+    site.install()
+    if LONG:
+        time.sleep(SETTLE_S)  # New UDP flows then stay where they arrive, until the speakers see a change.
+    maintain(site)
+    if LONG:
+        time.sleep(SETTLE_S)
+    roll_out(site, names=("local", "cluster"))  # The only Pod's route goes with its speaker.
+    site.remove()
     assert site.faults == []
 
 

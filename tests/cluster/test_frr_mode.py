@@ -1,6 +1,6 @@
 """Compares what routers and Prometheus get from MetalLB's speaker in FRR mode, with Debian's FRR, and from ours.
 
-Each difference is asserted here, and listed in docs/development/metallb-corner-cases.md or in docs/reference.
+Each difference is asserted here, and listed in docs/reference/metallb-edge-cases.md or in docs/reference.
 """
 
 from __future__ import annotations

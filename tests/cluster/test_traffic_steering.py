@@ -26,14 +26,13 @@ from tests.cluster.steering import (
     connections,
     event,
     expose,
-    handles,
     lasting_owner,
     lease_s,
     owner,
-    rules,
+    redirects,
     wait_for_profile,
     wait_until_all_succeed,
-    wait_until_idle,
+    wait_until_no_redirects,
 )
 from tests.support.marks import long, recommended
 
@@ -43,26 +42,28 @@ CURL = ("curl", "--silent", "--noproxy", "*", "--max-time", "1")
 
 
 @recommended
-def test_a_planned_move_its_return_and_a_pause_break_nothing_and_forwarding_needs_no_commits(cluster: Cluster) -> None:
+def test_a_planned_move_its_return_and_a_pause_break_nothing(cluster: Cluster) -> None:
     ip = cluster.external_ip("web")
     first = lasting_owner(cluster, ip)
     with connections(cluster, ip) as held:
         held.open(20)
         wait_for(lambda: "20 open connections" in cluster.lbctl("maintenance", "start", first).stdout, "the count")
         interim = owner(cluster, ip, other_than=first)
-        before = handles(cluster, interim)
         held.open(20)
-        event(cluster, "ConnectionsForwarded", "forwards 20 open connections")
+        event(cluster, "ConnectionsForwarded", "20 open connections")
         assert "LB076" not in cluster.lbctl("doctor").stdout
-        assert (held.broken(), handles(cluster, interim)) == (Counter(), before)
+        assert not held.broken()
 
-        cluster.run(interim, "nft", "delete table netdev metallb-py")  # As a firewall's reload may.
-        wait_for(lambda: "fwd" in rules(cluster, interim), "the rules to return")
+        cluster.run(interim, "nft", "delete table ip metallb-py-lap")  # As a firewall's reload may.
+        wait_for(
+            lambda: ip in cluster.run(interim, "nft", "list map ip metallb-py-lap ips", check=False), "the rules to return"
+        )
+        assert not held.broken()
         cluster.lbctl("maintenance", "stop", first)
         assert owner(cluster, ip, other_than=interim) == first
         assert not held.broken()
 
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
     wait_for_profile(cluster, "subsecond")
     with unbroken_connections(cluster, ip):
         events.interrupt_link(cluster, first, 1.5)
@@ -82,7 +83,7 @@ def test_a_power_cut_resets_only_the_dead_nodes_connections_and_its_return_befor
         cluster.inject(faults.Kill(victim))
         interim = owner(cluster, ip, other_than=victim)
         assert (held.broken(), bystanders.broken()) == (served, Counter({victim: to_victim}))
-        wait_for(lambda: "dnat" in rules(cluster, interim), "the dead node's endpoints to be avoided")
+        wait_for(lambda: "dnat" in redirects(cluster, interim), "the dead node's endpoints to be avoided")
         for one in (ip, local) * 10:  # The node's own connections.
             cluster.run(interim, *CURL, f"http://{one}/")
         assert cluster.curl(closed) is None
@@ -132,10 +133,10 @@ def test_a_rollout_breaks_no_connection_even_while_a_node_drains(cluster: Cluste
 
     ip = cluster.external_ip("web")
     first = owner(cluster, ip)
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
     with unbroken_connections(cluster, ip):
         rollout()
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
     with unbroken_connections(cluster, ip):
         cluster.lbctl("maintenance", "start", first)
         interim = owner(cluster, ip, other_than=first)
@@ -234,7 +235,7 @@ def test_two_moves_in_a_row_and_their_return_keep_connections_under_strict_rp_fi
             cluster.lbctl("maintenance", "stop", node)
             assert owner(cluster, ip, other_than=successor) == node
             wait_until_all_succeed(cluster, ip)
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
 
 
 @long
@@ -243,7 +244,7 @@ def test_two_moves_in_a_row_and_their_return_keep_connections_under_strict_rp_fi
 def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluster, kind: str) -> None:
     ip = expose(cluster, "local", externalTrafficPolicy="Local")  # No connection depends on the other node's Pod.
     first = owner(cluster, ip)
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
     other_macs = "|".join(node.mac for node in cluster.topology.nodes if node.name != first)
     until_moved = f"until ip neighbour show {ip} | grep -qE '{other_macs}'; do sleep 0.05; done"
     with unbroken_connections(cluster, ip), connections(cluster, ip) as held:
@@ -260,7 +261,7 @@ def test_a_false_alarm_keeps_the_connections_through_both_owners(cluster: Cluste
         assert owner(cluster, ip, other_than=interim) == first
         wait_until_all_succeed(cluster, ip)
         assert not held.broken()
-    wait_until_idle(cluster)
+    wait_until_no_redirects(cluster)
 
 
 @long
@@ -313,4 +314,4 @@ def test_a_node_that_does_not_forward_is_avoided_until_the_speaker_hangs(cluster
         wait_until_all_succeed(cluster, ip)
         assert f"avoids the endpoints on {first}" in cluster.lbctl("explain", "svc/web").stdout
         with events.stall_speaker(cluster, second):
-            wait_for(lambda: not lease_s(cluster, second, "inet"), "the lease to expire", retry=CommandError)
+            wait_for(lambda: not lease_s(cluster, second), "the lease to expire", retry=CommandError)

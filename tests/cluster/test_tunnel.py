@@ -16,7 +16,7 @@ from lab.network.setns import inside
 from lab.network.topology import CLIENT, POD_NETWORK, Cni
 from lab.waiting import wait_for
 from speaker.decide.world import Node
-from speaker.steering.forwarding.model.tunnel import PORT, mac_of
+from speaker.steering.forwarding.tunnel.state import PORT, mac_of
 from tests.cluster.gateways import default_routes
 from tests.cluster.steering import owner
 from tests.support.marks import recommended

@@ -6,8 +6,8 @@ Each row turns one feature on after the other, in both IP families. The oracle i
 * If a client fails, `lbctl doctor` names the interface. It never blames the network, which has no fault.
 * A fault of the announcing node moves its IPs, with all features on.
 
-With BGP, the VLAN's gateway is the router. Direct server return must break no flow there either, and keep connections through a
-rehash.
+With BGP, the VLAN's gateway is the router. Direct server return must break no flow there either. With and without it,
+connections survive a rehash.
 """
 
 import asyncio
@@ -383,21 +383,26 @@ def test_shares_survive_a_dead_gateway_but_not_a_lost_vlan(cluster):
 def test_bgp_connections_survive_a_rehash(cluster, names):
     site = cluster.site
     remote_flows = {Flow(REMOTE, ip) for ip in ROUTED_IPS}
+
+    def use_connections_through_maintenance(*, shares):
+        with site.connections(remote_flows, 15) as opened:
+            assert all(opened.values())
+            with cluster.n1_in_maintenance():
+                cluster.wait_for_routes(["n2", "n3"], shares=shares)
+                use_all(opened)
+            cluster.wait_for_routes(site.nodes, shares=shares)
+            use_all(opened)
+
     with site.nodes_with(names.split()), cluster.with_bgp(over_vlan="no-address" not in names), cluster.speakers(steering=True):
         cluster.wait_for_routes(site.nodes, shares=False)
         cluster.wait_for_flows(remote_flows)
         flows = site.working(all_flows(ROUTED_IPS), 6)
+        cluster.wait_for_steering()
+        use_connections_through_maintenance(shares=False)
 
         cluster.set_direct_return("local", "cluster", enabled=True)
         cluster.wait_for_routes(site.nodes, shares=True)
         cluster.wait_for_shares({Flow(REMOTE, ip) for ip in ROUTED_LOCAL}, site.nodes)
         cluster.wait_for_flows(flows)
         cluster.wait_for_diagnosis(clients_fail=False)
-
-        with site.connections(remote_flows, 15) as opened:
-            assert all(opened.values())
-            with cluster.n1_in_maintenance():
-                cluster.wait_for_routes(["n2", "n3"], shares=True)
-                use_all(opened)
-            cluster.wait_for_routes(site.nodes, shares=True)
-            use_all(opened)
+        use_connections_through_maintenance(shares=True)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from lab.clients.kubectl import INGRESS_MANIFESTS, custom_resource
+from lab.clients.kubectl import INGRESS_MANIFESTS
 from lab.demos.layer2 import CAFE_MANIFEST, HOST, INGRESS_NAMESPACE, INGRESS_SERVICE
 from lab.demos.runner import curl_until
 from lab.faults.model import Kill
@@ -17,9 +16,6 @@ from lab.harness.connections import Connections
 from lab.harness.site import apply_manifests
 from lab.harness.stage import NAMESPACE, Stage
 from lab.harness.traffic import Target
-from lab.harness.workloads import HOSTNAME
-from lab.network.setns import inside
-from lab.network.topology import FIRST_POOL_OFFSET
 from lab.scenarios.planned_moves import WatchedService
 from lab.waiting import until
 from speaker.fast_failover.marker import CONDITION_REASON
@@ -121,46 +117,6 @@ async def test_a_planned_move_and_its_return_break_no_connection(lab: Lab, stage
         stage.lbctl("maintenance", "stop", owner, check=True)
         await service.owned_by(owner)
         await until_answered(connections)
-    assert not connections.broken()
-
-
-@system
-async def test_a_planned_move_breaks_nothing_if_a_third_node_was_a_client_when_its_speaker_started(
-    lab: Lab, stage: Stage
-) -> None:
-    """The speaker cannot tell that this client is its own, as with a CNI that ignores the Node's Pod CIDRs."""
-    ip = str(stage.topology.network[FIRST_POOL_OFFSET - 1])
-    pod_ip = "203.0.113.7"
-    order = [
-        {"weight": 90, "preference": {"matchLabels": {HOSTNAME: "n1"}}},
-        {"weight": 80, "preference": {"matchLabels": {HOSTNAME: "n2"}}},
-    ]
-    pool = custom_resource("IPAddressPool", "used", addresses=[f"{ip}/32"], autoAssign=False)
-    advertisement = custom_resource("L2Advertisement", "used", ipAddressPools=["used"], preferredNodeSelectors=order)
-    stage.user.apply_documents([pool, advertisement])
-    service, owner = await serve(lab, stage, "used", loadBalancerIP=ip, externalTrafficPolicy="Local")
-    assert owner == "n1"
-    await stage.until_proxied("used")
-    stage.execute("n3", "ip", "address", "add", pod_ip, "dev", "lo", check=True)
-    with inside(stage.topology.netns("n3")):
-        own_client = socket.create_connection((ip, 80), timeout=10, source_address=(pod_ip, 0))
-
-    with own_client:
-        events.replace_speaker(stage, "n3")
-        await stage.until_speakers_ready()
-        await stage.until_healthy()
-        with connect(service, every_s=0.02) as connections:
-            await until_answered(connections)
-            stage.lbctl("maintenance", "start", owner, check=True)
-            await service.owned_by("n2")
-            await until(
-                lambda: ip in stage.run("n3", "nft", "list table netdev metallb-py", check=False), "n3 to join the ring"
-            )
-            await until_answered(connections)
-            stage.lbctl("maintenance", "stop", owner, check=True)
-            await service.owned_by(owner)
-            await until_answered(connections)
-    stage.execute("n3", "ip", "address", "delete", pod_ip, "dev", "lo", check=True)
     assert not connections.broken()
 
 

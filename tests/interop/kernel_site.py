@@ -24,15 +24,16 @@ import pytest
 from config.model import IPAddress
 from metallb_py.kernel.host import NftTable
 from metallb_py.kernel.netfilter import conntrack, ruleset
-from metallb_py.kernel.netfilter.ruleset import Kind
+from metallb_py.kernel.netfilter.ruleset import Kind, Ruleset
 from metallb_py.kernel.netfilter.table import Table
 from metallb_py.kernel.netlink import vxlan
 from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.steering import guard_rules
-from speaker.steering.forwarding.model.tunnel import DEVICE
-from speaker.steering.forwarding.model.tunnel import PORT as TUNNEL_PORT
+from speaker.steering.forwarding.lap.rules import KINDS
 from speaker.steering.forwarding.tunnel import rules
 from speaker.steering.forwarding.tunnel.layout import Layout as TunnelLayout
+from speaker.steering.forwarding.tunnel.state import DEVICE, GATEWAYS, gateway_of, sender_of
+from speaker.steering.forwarding.tunnel.state import PORT as TUNNEL_PORT
 from tests.interop.steered import FAMILY, inside, name, nft, run
 from tests.support.networks.hosts import namespaces
 from tests.support.simulated_cluster import netfilter, plan, tunnel
@@ -95,7 +96,7 @@ class KernelSite:
         self._first_hops: dict[IPAddress, Node] = {}
         self._stack = stack
         patch.setattr(asyncio, "create_subprocess_exec", self._execute)
-        patch.setattr("speaker.steering.forwarding.rules.connection_sets.LINGER_MS", 10)  # The kernel's clock is not virtual.
+        patch.setattr("speaker.steering.forwarding.lap.rules.SHORT_LEASE_S", 600)  # The kernel's clock is not virtual.
         patch.setattr(tunnel, "Device", _NodeTunnel)
         stack.enter_context(namespaces(*map(name, (*self.nodes, "client"))))
         self._build_client()
@@ -128,10 +129,17 @@ class KernelSite:
         modelled = netfilter.host_kernel(self.controls.world, self.controls.cluster.switch, node)
 
         def open_table(kind: Kind) -> NftTable:
-            return modelled.open_table(kind) if kind is guard_rules.KIND else _NodeTable(self._stack, kind)
+            return self._open_table(kind, modelled.open_table(kind))
 
         node.quirks.kernel = dataclasses.replace(modelled, open_table=open_table, conntrack=conntrack)
         node.quirks.health_check = lambda _: SERVING
+
+    def _open_table(self, kind: Kind, modelled: NftTable) -> NftTable:
+        if kind is guard_rules.KIND:
+            return modelled
+        if kind in KINDS.values():
+            return _LapTable(self._stack, kind, modelled)
+        return _NodeTable(self._stack, kind)
 
     def open(self, host: str, version: int, kind: int) -> socket.socket:
         with inside(host):
@@ -193,11 +201,8 @@ class RoutedKernelSite(KernelSite):
 
     mode = "bgp-graceful"
     reset_after_s = 14
-    rehashes = True
 
     def rehash(self) -> None:
-        if not self.rehashes:
-            return
         router = self.controls.cluster.pools[self.mode].router
         for ip in self._ips:
             if next_hops := router.next_hops.get(ip):
@@ -220,6 +225,18 @@ class _NodeTable(Table):
         return _in_kernel(self._node, super()._bind)
 
 
+class _LapTable(_NodeTable):
+    """The model gets the same rules, with which it answers the tests of the tunnel."""
+
+    def __init__(self, stack: ExitStack, kind: Kind, modelled: NftTable) -> None:
+        super().__init__(stack, kind)
+        self._modelled = modelled
+
+    async def load(self, rules: Ruleset) -> None:
+        await super().load(rules)
+        await self._modelled.load(rules)
+
+
 class _NodeTunnel(tunnel.Device):
     """The model answers the speakers' tests, and a real tunnel carries the clients' packets."""
 
@@ -229,9 +246,12 @@ class _NodeTunnel(tunnel.Device):
 
         def set_up() -> int:
             index = vxlan.ensure_device(DEVICE, TUNNEL_PORT, layout.ip)
+            vxlan.set_identity(index, sender_of(layout.mac))
             vxlan.set_filters(index, {link.index for _, link in layout.arrivals}, untag=False)
             vxlan.set_up(index)
             vxlan.set_peers(index, layout.peers)
+            for version in layout.versions:
+                vxlan.set_gateways(index, GATEWAYS[version], {gateway_of(mac, version): mac for mac in layout.peers})
             script = ruleset.script(rules.DELIVERY, ruleset.Outline(), rules.delivery(layout, index))
             nft(node, f"add table {rules.DELIVERY}\nflush table {rules.DELIVERY}\n{script}")
             return index

@@ -89,8 +89,7 @@ def test_a_host_has_stopped_only_if_it_refuses_the_ports_that_a_live_one_accepts
         for port in open_ports:
             stack.enter_context(namespaces.tcp_listener(hosts.netns("n2"), port))
         with namespaces.inside(hosts.netns("n1")):
-            prober = HostProber(PingSockets)
-            assert (asyncio.run(prober.refuses(target, 7946)) and asyncio.run(prober.has_stopped(target, control))) is expected
+            assert asyncio.run(HostProber(PingSockets).has_stopped(target, 7946, control)) is expected
 
 
 @pytest.mark.parametrize("family", ["ip", "ip6"])

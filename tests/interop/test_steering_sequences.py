@@ -9,10 +9,8 @@ import asyncio
 import random
 import select
 import socket
-import time
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from ipaddress import ip_address
 from itertools import count
 
 import pytest
@@ -53,8 +51,6 @@ def readable(sockets, flow: Flow) -> socket.socket:
 class Clients:
     def __init__(self, site: KernelSite) -> None:
         self.site, self.flows, self.closed = site, [], []
-        self.bucket = 0
-        """That of the last packet, for the report of a failure."""
 
     def open(self, flow: Flow) -> None:
         self.flows.append(flow)
@@ -71,7 +67,6 @@ class Clients:
 
     def send(self, flow: Flow) -> str:
         """Return the node that gets a packet, or "reset"."""
-        self.bucket = flow.source[1] % 256 if flow.kind == TCP else ip_address(flow.source[0]).packed[-1]
         flow.client.send(b"?")
         if flow.kind == UDP:
             (listener := readable(self.site.listeners, flow)).recv(1)
@@ -195,7 +190,6 @@ class Sequence:
 
     async def reuse_ports(self, _app, _node):
         flows, self.clients.closed = self.clients.closed[-8:], []
-        time.sleep(0.03)  # noqa: ASYNC251 - LINGER_MS passes on the kernel's clock
         for flow in flows:
             self.clients.open(Flow(flow.ip, TCP, flow.source))
         return bool(flows)
@@ -216,7 +210,6 @@ class Sequence:
             self.site.set_pods(app, node, 0)
             await self._watch(2)
             self.clients.check_lost(lost)
-            await self._watch(2.5)  # The node's next count finds the resets.
         return applies
 
     async def annotate(self, app, _node):
@@ -245,6 +238,9 @@ class Sequence:
     async def restart_speaker(self, _app, node):
         site = self.site
         controls = site.controls
+        if node in site.maintenance:  # The others then take its host to be shutting down, and move its UDP flows.
+            for flow in [flow for flow in self.clients.flows if flow.node == node and flow.kind == UDP]:
+                self.clients.close(flow)
         stop = self.chance.choice((controls.kill_speaker, controls.delete_speaker))
         await stop(site.nodes[node])
         await asyncio.sleep(self.chance.uniform(0.5, 2))
@@ -274,7 +270,7 @@ class Sequence:
 
 
 class RoutedSequence(Sequence):
-    """All Services have direct server return, and the router chooses another node before every check."""
+    """The router chooses another node before every check. Services begin with direct server return."""
 
     def check(self) -> None:
         self.site.rehash()
@@ -284,19 +280,23 @@ class RoutedSequence(Sequence):
         super()._create(app, local=local and app is self.site.apps[0])
         app.direct = True
 
-    async def annotate(self, app, node):
-        """Turn it off and on again. Meanwhile the router keeps its choice, and UDP flows would move."""
-        for flow in [flow for flow in self.clients.flows if flow.ip in app.ips and flow.kind == UDP]:
-            self.clients.close(flow)
-        self.site.rehashes = app.direct = False
-        await self._watch(2)
-        await self.connect(app, node)
-        app.direct = True
-        await self._watch(5)
-        self.site.rehashes = True
+
+class PlainRoutedSequence(RoutedSequence):
+    """No Service ever has an annotation."""
+
+    def _create(self, app: App, *, local: bool) -> None:
+        super()._create(app, local=local)
+        app.direct = False
+
+    async def annotate(self, _app, _node):
+        return False
 
 
-SET_UPS = {"layer2": (KernelSite, Sequence), "bgp": (RoutedKernelSite, RoutedSequence)}
+SET_UPS = {
+    "layer2": (KernelSite, Sequence),
+    "bgp": (RoutedKernelSite, RoutedSequence),
+    "plain bgp": (RoutedKernelSite, PlainRoutedSequence),
+}
 
 
 @pytest.mark.parametrize(
@@ -304,8 +304,9 @@ SET_UPS = {"layer2": (KernelSite, Sequence), "bgp": (RoutedKernelSite, RoutedSeq
     [
         ("layer2", 0, 200),
         ("bgp", 0, 80),
+        ("plain bgp", 0, 80),
         *(pytest.param("layer2", seed, 200, marks=long) for seed in range(1, 10)),
-        *(pytest.param("bgp", seed, 200, marks=long) for seed in range(1, 5)),
+        *(pytest.param(mode, seed, 200, marks=long) for mode in ("bgp", "plain bgp") for seed in range(1, 5)),
     ],
 )
 def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, steps, monkeypatch):
@@ -315,14 +316,7 @@ def test_flows_stay_with_their_pods_through_any_sequence_of_events(mode, seed, s
         site = make_site(controls, monkeypatch, stack)
         clients = Clients(site)
         stack.callback(clients.stop)
-        try:
-            await make_sequence(site, clients, seed).play(steps)
-        except AssertionError:
-            for node, speaker in controls.speakers().items():
-                for ip, rings in speaker.steering.steering.forwarding.forwarder.state.placement.rings.items():
-                    found = [ring for ring, buckets in rings.map.buckets_by_ring.items() if clients.bucket in buckets]
-                    site.note(f"RINGS on {node} for {ip}: {found}, joining {clients.bucket in rings.joining}")
-            raise
+        await make_sequence(site, clients, seed).play(steps)
 
     with ExitStack() as stack:
         scripts.run(make_site.layout(3 + seed % 2), script, seed=seed)

@@ -17,16 +17,15 @@ from lab.waiting import until
 from metallb_py.kernel.netlink import client, routing
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from metallb_py.kernel.packets.ip import FOREIGN
-from speaker.decide.buckets import ALL
 from speaker.decide.world import Node
 from speaker.layer2.host.links import LinkWatch
-from speaker.steering.forwarding.model.next_hops import Policy, RingLayout
-from speaker.steering.forwarding.model.tunnel import DEVICE, PORT, TunnelEnd, TunnelState
-from speaker.steering.forwarding.routing.neighbors import Neighbors
-from speaker.steering.forwarding.rules import forward_rules
+from speaker.steering.forwarding.lap.ips import History
+from speaker.steering.forwarding.lap.rules import KINDS
 from speaker.steering.forwarding.tunnel import rules
 from speaker.steering.forwarding.tunnel.device import VxlanDevice
 from speaker.steering.forwarding.tunnel.layout import layout_of
+from speaker.steering.forwarding.tunnel.messages import Message
+from speaker.steering.forwarding.tunnel.state import DEVICE, PORT, mac_of, sender_of
 from tests.interop.steered import HOSTS, NODES, Network, ask, ask_udp, count, counted, inside, mac, name, nft, run
 from tests.support.builders_speaker import a_config, a_pool, a_world, an_advertisement
 from tests.support.networks.hosts import namespaces
@@ -42,7 +41,7 @@ only_ipv4 = pytest.mark.parametrize("net", [4], indirect=True)
 
 @pytest.fixture(params=[4, 6])
 async def net(request):
-    network = Network(request.param, with_tunnel=False)
+    network = Network(request.param)
     with network.stack:
         network.build()
         yield network
@@ -50,6 +49,10 @@ async def net(request):
 
 def prefix(net, number):
     return f"{net.address(number)}/{24 if net.version == 4 else 64}"
+
+
+def end_of(node):
+    return mac_of(Node(node))
 
 
 class End:
@@ -71,25 +74,22 @@ class End:
             config = a_config(an_advertisement(interfaces=interfaces), pools=pools)
             known = {node: Node(node, internal_ip=net.address(HOSTS[node])) for node in nodes}
             links = tuple(link for link in watch.links if link.name != excluded)
-            self.world = a_world(" ".join(nodes), me=self.node, config=config, links=links, node=known)
-            layout = layout_of(self.world)
-            self.end = TunnelEnd(await self.device.configure(layout), layout.mac)
+            layout = layout_of(a_world(" ".join(nodes), me=self.node, config=config, links=links, node=known))
+            self.index = await self.device.configure(layout)
+        net.layouts[self.node] = layout
+        await net.steer(nodes=self.node, ips={})  # Those rules answer the tests.
 
     async def reaches(self, node):
         def is_answered():
-            self.device.ask(self._net.hop(node))
-            return self._net.hop(node) in self.answers
+            self.device.ask(end_of(node))
+            return end_of(node) in self.answers
 
         await until(is_answered, f"{node} to answer {self.node}")
 
     async def forward_to(self, server):
         """Announce the IP here, and forward all connections to another node."""
-        net = self._net
-        neighbors = Neighbors(self.world)
-        neighbors.follow_tunnel(TunnelState(self.end, open_to=frozenset(NODES)))
-        next_hops = neighbors.next_hops_by_device(net.vip, RingLayout((((server,), ALL),), all_have_rules=True))
-        await net.load(self.node, net.tables[self.node], forward_rules.render({net.vip: Policy(next_hops, has_shares=True)}))
-        net.announce(self.node)
+        await self._net.steer(History(servers=(server,) * 256), nodes=self.node)
+        self._net.announce(self.node)
 
     def renew(self):
         with inside(self.node):
@@ -152,32 +152,43 @@ async def test_a_node_with_jumbo_frames_reaches_one_without(net, ends):
     assert await served(net, padding=9000) == "b"
 
 
-async def test_only_packets_for_our_ips_and_this_nodes_mac_address_come_out(net, ends):
+@pytest.mark.parametrize(
+    "damage",
+    ["list tables", f"delete table {rules.DELIVERY}", "flush ruleset"],
+    ids=["with all tables", "without delivery", "without any table"],
+)
+async def test_only_packets_for_our_ips_and_this_nodes_mac_address_come_out(net, ends, damage):
     await configure(ends)
     await ends["a"].reaches("b")
+    nft("b", damage)
     for port in (81, 82):
-        count("b", f"to_{port}", f"udp dport {port}")
+        count("b", f"to_{port}", f"udp dport {port}", hook="input")
     intruder = net.open("a", socket.SOCK_DGRAM)
-    layer = inet.IP if net.version == 4 else inet6.IPv6
+    header = b"\x08\0\0\0" + net.version.to_bytes(3) + b"\0"
 
-    def inject(to_mac, address, port):
-        packet = layer(src=str(net.address(2, remote=True)), dst=str(address)) / inet.UDP(dport=port)
-        header = b"\x08\0\0\0" + net.version.to_bytes(3) + b"\0"
-        intruder.sendto(header + bytes(Ether(src=mac("router"), dst=to_mac) / packet), (str(net.address(2)), PORT))
+    def inject(to_mac, address, port, ttl):
+        frame = Ether(src=sender_of(end_of("a")).hex(":"), dst=to_mac) / datagram(net, address, port, ttl)
+        intruder.sendto(header + bytes(frame), (str(net.address(2)), PORT))
 
-    def inject_strays():
-        inject(net.hop("b").hex(":"), net.address(2), 81)
-        for wrong in (net.hop("c").hex(":"), "ff:ff:ff:ff:ff:ff", "33:33:00:00:00:01", "06:00:00:00:00:02"):
-            inject(wrong, net.vip, 81)
-
-    inject_strays()
-    inject(net.hop("b").hex(":"), net.vip, 82)
-    await until(lambda: counted("b", "to_82"), "the packet that may pass")
-    nft("b", f"delete table {rules.DELIVERY}")  # As a firewall's `flush ruleset` does.
-    inject_strays()
+    own = end_of("b").hex(":")
+    of_device = sender_of(end_of("b")).hex(":")
+    for ttl in (64, *Message):
+        inject(own, net.address(2), 81, ttl)
+        for wrong in (end_of("c").hex(":"), of_device, "ff:ff:ff:ff:ff:ff", "33:33:00:00:00:01", "06:00:00:00:00:02"):
+            inject(wrong, net.vip, 81, ttl)
+            inject(wrong, net.address(2), 81, ttl)
+    inject(own, net.vip, 82, Message.KEEP)
     intruder.sendto(b"", (str(net.address(2)), 82))
-    await until(lambda: counted("b", "to_82") == 2, "a packet that was sent after the others")
-    assert counted("b", "to_81") == 0
+    expected = 2 if damage == "list tables" else 1
+    await until(lambda: counted("b", "to_82") >= expected, "the packets that were sent after the others")
+    assert (counted("b", "to_81"), counted("b", "to_82")) == (0, expected)
+
+
+def datagram(net, address, port, ttl):
+    """Return a packet from the client."""
+    addresses = {"src": str(net.address(2, remote=True)), "dst": str(address)}
+    network_layer = inet.IP(ttl=ttl, **addresses) if net.version == 4 else inet6.IPv6(hlim=ttl, **addresses)
+    return network_layer / inet.UDP(dport=port)
 
 
 class Forgery:
@@ -218,9 +229,7 @@ class Forgery:
             sender.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
             sender.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
             sender.bind((str(net.address(source)), 0))
-        sender.sendto(
-            header + bytes(Ether(src=mac("router"), dst=net.hop("b").hex(":")) / packet), (str(net.address(to)), port)
-        )
+        sender.sendto(header + bytes(Ether(src=mac("router"), dst=end_of("b").hex(":")) / packet), (str(net.address(to)), port))
 
     async def comes_out(self, host, **options):
         before = counted("b", "forged"), counted("b", "genuine")
@@ -269,6 +278,22 @@ async def test_only_what_another_node_has_sent_comes_out(net, ends):
     assert await successes() == list(FORGERIES), "without the rules"
 
 
+async def test_a_pod_cannot_pass_its_packets_off_as_messages_of_the_lap(net, ends):
+    """Its node would send them through the tunnel, with any client's IP."""
+    forgery = Forgery(net)
+    await configure(ends)
+    await net.steer(History(("b",)))
+    net.move("a")
+    with inside("pod-a"):
+        pod = net.stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
+        pod.bind(("eth0", 0))
+    gateway_mac = run("a", "ip -brief link show cali0").split()[2]
+    for message in Message:
+        pod.send(bytes(Ether(src=sender_of(end_of("b")).hex(":"), dst=gateway_mac) / datagram(net, net.vip, 81, message)))
+    assert not await forgery.comes_out("pod-a")
+    assert counted("b", "forged") == 0
+
+
 async def test_a_node_with_two_addresses_sends_from_its_internal_ip(net, ends):
     prefer_second_address(net, "a")
     await configure(ends)
@@ -300,7 +325,7 @@ async def test_an_upgrade_keeps_the_device_and_for_a_while_accepts_a_peer_that_s
     with inside("b"):
         index = socket.if_nametoindex(DEVICE)
     await ends["b"].configure()
-    assert ends["b"].end.index == index
+    assert ends["b"].index == index
     assert f"local {net.address(2)} " in run("b", f"ip -details link show {DEVICE}")
 
     await ends["b"].close(remove=False)
@@ -355,11 +380,12 @@ async def test_the_tunnel_outlasts_its_speaker_and_is_removed_in_an_uninstall(ne
     await ends["a"].forward_to("b")
     assert await served(net) == "b"
 
-    index = ends["b"].end.index
+    index = ends["b"].index
     ends["b"] = End(net, "b")
     await ends["b"].configure()
-    assert (ends["b"].end.index, await served(net)) == (index, "b")
+    assert (ends["b"].index, await served(net)) == (index, "b")
     await ends["b"].close(remove=True)
+    nft("b", f"delete table {KINDS[4]}")
     assert "metallb-py" not in run("b", "ip link; nft list tables")
 
 
@@ -428,8 +454,8 @@ async def test_a_node_that_has_left_is_no_peer_any_more(net, ends):
     await ends["a"].configure()
     await ends["a"].configure(nodes="ab")
     assert str(net.address(3)) not in nft("a", f"list set {rules.FILTER} peers{net.version}")
-    assert run("a", f"bridge fdb show dev {DEVICE}").split()[:3] == [net.hop("b").hex(":"), "dst", str(net.address(2))]
-    assert net.hop("c").hex(":") not in run("a", "bridge fdb show")
+    assert run("a", f"bridge fdb show dev {DEVICE}").split()[:3] == [end_of("b").hex(":"), "dst", str(net.address(2))]
+    assert end_of("c").hex(":") not in run("a", "bridge fdb show")
 
 
 @only_ipv4
@@ -478,8 +504,7 @@ async def test_nodes_with_a_bond_and_a_bridge_forward_to_each_other(net, ends):
     await configure(ends)
     await ends["a"].forward_to("b")
     assert await served(net) == "b"
-    await ends["a"].forward_to("c")
-    nft("a", f"delete table {forward_rules.KIND}")
+    await ends["a"].configure()
     await ends["b"].forward_to("a")
     assert await served(net) == "a"
 

@@ -175,7 +175,7 @@ def calls_in(text: str, path: str) -> Iterator[str]:
             if not isinstance(node.args[0], ast.Constant):
                 below = next((f"/{word.value.value}" for word in node.keywords if word.arg == "subresource"), "")  # type: ignore[attr-defined]  # a constant wherever it is given
                 yield f"{path} {verb} {ast.unparse(node.args[0])}{below}"
-        elif verb in WATCHING:
+        elif verb in WATCHING and owner != "self.tunnel":  # That watches nodes with its own tests.
             yield f"{path} {verb} {ast.unparse(node.args[1 if verb == 'Reflector' else 0])}"
 
 

@@ -1,17 +1,15 @@
-"""Traffic steering keeps connections through moves, acts only on them, and ends."""
+"""Traffic steering keeps connections through moves and faults. test_lap.py has what is particular to the lap."""
 
 import asyncio
 
 import pytest
 
 from speaker.decide.time_limits import PREEMPT_DELAY_S
-from speaker.subsystems.readiness import BGP_WAIT_S
-from tests.support.losses.allowed_losses import IDLE_MAX_S
 from tests.support.marks import LONG
-from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX, Conntrack
+from tests.support.simulated_cluster.netfilter import CONNTRACK_MAX
 from tests.support.simulated_cluster.run import run_story
 from tests.support.simulated_cluster.scripts.connections import Connections
-from tests.support.simulated_cluster.scripts.controls import Controls, run, speaker_on
+from tests.support.simulated_cluster.scripts.controls import Controls, forwarding_on, run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
 from tests.support.simulated_cluster.story import Ip, Layout, ReplaceSpeaker, Story, Update
 
@@ -38,19 +36,7 @@ def simulate(script, seed=0, *, direct=False, without_nft=()):
 
 
 def commits(controls):
-    return len(controls.lines("the netdev table"))
-
-
-def dumps(controls):
-    return sum(node.conntrack_dumps for node in controls.nodes)
-
-
-def nodes_with_rules(controls):
-    return [node for node in controls.nodes if "netdev" in node.tables]
-
-
-def forwarder_on(node):
-    return speaker_on(node).steering.steering.forwarding.forwarder
+    return len(controls.lines("loads the ip table"))
 
 
 def slow_down_conntrack(controls, seconds):
@@ -59,7 +45,7 @@ def slow_down_conntrack(controls, seconds):
 
 
 @each_cluster
-def test_a_pause_of_two_seconds_breaks_nothing_and_the_rules_end_with_the_connections(seed, direct):
+def test_a_pause_of_two_seconds_breaks_nothing_and_the_rules_come_to_rest(seed, direct):
     async def script(controls, owners, connections):
         await controls.silence(controls.chance.choice(controls.nodes), 2)
         assert owners.moves
@@ -67,13 +53,7 @@ def test_a_pause_of_two_seconds_breaks_nothing_and_the_rules_end_with_the_connec
         assert not connections.reset
         before = commits(controls)
         await asyncio.sleep(10)
-        assert commits(controls) == before
-        connections.close(*controls.nodes)
-        await asyncio.sleep(10)
-        assert not any(
-            policy.inside for node in controls.nodes for policy in forwarder_on(node).state.loaded.in_effect.values()
-        )
-        assert bool(nodes_with_rules(controls)) == direct
+        assert commits(controls) == before > 0
 
     simulate(script, seed, direct=direct)
 
@@ -102,7 +82,7 @@ def test_a_dead_nodes_connections_are_reset_before_tcp_retransmits_at_three_seco
 
 
 @each_cluster
-def test_a_crash_and_a_rollout_break_nothing_and_without_shares_a_crash_makes_no_rules(seed, direct):
+def test_a_crash_and_a_rollout_break_nothing(seed, direct):
     async def script(controls, _owners, connections):
         async def restart(stop, node):
             await stop(node)
@@ -111,12 +91,7 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_a_crash_makes_no
             await controls.start_speaker(node)
             await asyncio.sleep(7)
 
-        commits_before = commits(controls)
-        dumps_before = dumps(controls)
         await restart(controls.kill_speaker, controls.chance.choice(controls.nodes))
-        if not direct:
-            assert commits(controls) == commits_before
-            assert dumps(controls) == dumps_before + 1
         for node in controls.nodes:
             await restart(controls.delete_speaker, node)
         assert not connections.reset
@@ -127,13 +102,12 @@ def test_a_crash_and_a_rollout_break_nothing_and_without_shares_a_crash_makes_no
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_rollout_waits_for_each_speakers_rules_and_breaks_nothing(seed):
     async def script(controls, _owners, connections):
-        slow_down_conntrack(controls, 3)
         for node in controls.nodes:
             await controls.delete_speaker(node)
             await asyncio.sleep(3)
             await controls.start_speaker(node)
             await controls.wait_for_pods()
-            assert forwarder_on(node).state.phase.is_ready
+            assert forwarding_on(node).tables.loaded.ips
             connections.connect()
         await asyncio.sleep(5)
         assert not connections.reset
@@ -141,8 +115,8 @@ def test_a_rollout_waits_for_each_speakers_rules_and_breaks_nothing(seed):
     simulate(script, seed, direct=True)
 
 
-@pytest.mark.parametrize(("direct", "wait_s"), [(True, BGP_WAIT_S), (False, 0)])
-def test_a_hung_conntrack_delays_readiness_for_a_limited_time_and_only_if_rules_are_needed(direct, wait_s):
+@pytest.mark.parametrize("direct", [False, True])
+def test_a_hung_conntrack_does_not_delay_readiness(direct):
     async def script(controls, _owners, _connections):
         node = controls.node("n1")
         await controls.kill_speaker(node)  # No IP moves, as it would in a rollout.
@@ -150,7 +124,7 @@ def test_a_hung_conntrack_delays_readiness_for_a_limited_time_and_only_if_rules_
         await controls.start_speaker(node)
         started_at = controls.world.now
         await controls.wait_for_pods()
-        assert wait_s <= controls.world.now - started_at < wait_s + 3
+        assert controls.world.now - started_at < 3
 
     simulate(script, direct=direct)
 
@@ -201,13 +175,10 @@ def test_a_node_that_finishes_draining_during_a_speaker_restart_breaks_no_other_
         await stop(controls, restarting)
         connections.close(between)
         await asyncio.sleep(10)
-        slow_down_conntrack(controls, 3)  # The old rules stay until the new speaker has read conntrack.
         await controls.start_speaker(restarting)
-        await asyncio.sleep(0.5)
-        slow_down_conntrack(controls, 0)
         await asyncio.sleep(70)
         assert not connections.reset
-        assert not forwarder_on(between).to_count()
+        assert not any(forwarding_on(between).drains.counts.values())
 
     simulate(script, direct=True)
 
@@ -299,20 +270,16 @@ def test_a_pause_while_another_node_drains_breaks_nothing(paused):
 
 def test_failed_rule_updates_keep_the_old_rules_until_a_retry_succeeds():
     async def script(controls, _owners, connections):
-        node = controls.chance.choice(controls.nodes)
+        node, other, _ = controls.nodes
         steering = speaker_on(node).steering
-        controls.set_maintenance(node)
-        await asyncio.sleep(1)
         node.quirks.nft_fails = True
-        await asyncio.sleep(9)
+        controls.set_maintenance(node, other)  # The move of its own IP alone would need no update.
+        await asyncio.sleep(20)
         assert not connections.reset
-        connections.close(node)
-        await asyncio.sleep(10)
-        assert node in nodes_with_rules(controls)
-        assert "cannot update the rules: cannot run nft" in steering.report().problem
+        assert not connections.count_lost()
+        assert "cannot run nft" in steering.report().problem
         node.quirks.nft_fails = False
         await asyncio.sleep(11)
-        assert not nodes_with_rules(controls)
         assert not steering.report().problem
         assert not connections.reset
 
@@ -334,54 +301,25 @@ def test_one_speaker_that_cannot_steer_keeps_all_patient():
 
 
 @pytest.mark.parametrize("direct", [False, True])
-def test_ports_that_become_free_during_seeding_can_be_reused_on_another_node(direct, monkeypatch):
+def test_the_ports_of_forwarded_connections_can_be_reused_on_another_node(direct):
     async def script(controls, _owners, lasting):
         first, _second = controls.nodes
         short = Connections(controls, first_port=20_000)
         short.connect(20)
-        flows_to = Conntrack.flows_to
-
-        async def flows_before_they_end(conntrack, addresses):
-            async for flows in flows_to(conntrack, addresses):
-                yield flows
-                if not short.open.keys().isdisjoint(conntrack._node.conntrack):
-                    short.close(conntrack._node)
-
-        monkeypatch.setattr(Conntrack, "flows_to", flows_before_they_end)
         controls.set_maintenance(first)
         await asyncio.sleep(5)
-        assert not short.open
+        assert short.count_on(first)
+        short.close(*controls.nodes)
 
         later = Connections(controls, first_port=20_000)
         later.connect(20)
+        assert (later.count_on(first), later.unanswered) == (0, 0)
         controls.set_maintenance()
         await asyncio.sleep(5)
         assert not later.reset
         assert not lasting.reset
 
     simulate(script, TWO_NODES, direct=direct)
-
-
-def test_a_connection_that_was_once_idle_for_too_long_survives_the_next_move():
-    async def script(controls, owners, connections):
-        first, second = controls.nodes
-        controls.set_maintenance(first)
-        await asyncio.sleep(5)
-        connections.connect()
-        connections.send_on_all()
-        idle = {packet: node for packet, node in connections.open.items() if node is second}
-        for packet in idle:
-            del connections.open[packet]
-        await asyncio.sleep(IDLE_MAX_S + 15)
-        assert second in nodes_with_rules(controls)  # The first node still drains.
-        connections.open.update(idle)
-        await asyncio.sleep(10)
-        controls.set_maintenance()
-        await asyncio.sleep(10)
-        assert owners.current == owners.home
-        assert not connections.reset
-
-    simulate(script, seed=2)
 
 
 @pytest.mark.parametrize("direct", [False, True])
@@ -409,9 +347,5 @@ def test_connections_through_a_node_that_fails_probes_survive_only_if_its_conntr
         await asyncio.sleep(6)
         assert owners.moves
         assert connections.nodes_of_resets() == ([] if survive else [node] * served)
-
-        connections.close(node)
-        await asyncio.sleep(10)
-        assert not nodes_with_rules(controls)
 
     simulate(script)

@@ -26,6 +26,11 @@ from tests.support.simulated_cluster.scripts.controls import run, speaker_on
 from tests.support.simulated_cluster.scripts.owners import Owners, layout_with_homes
 
 ALL = {"n1", "n2", "n3"}
+CAUSES = [
+    ("blocks_tunnel", "open UDP port 17478"),
+    ("denies_outgoing", "allow outgoing packets on metallb-py0"),
+    ("lacks_vxlan", "Unknown device type"),
+]
 
 
 class Observer:
@@ -73,7 +78,7 @@ def patient(controls):
     return {speaker.membership.memberlist.patient for speaker in controls.speakers().values()}
 
 
-@pytest.mark.parametrize(("quirk", "cause"), [("blocks_tunnel", "open UDP port 17478"), ("lacks_vxlan", "Unknown device type")])
+@pytest.mark.parametrize(("quirk", "cause"), CAUSES)
 def test_a_node_without_a_working_tunnel_names_the_cause_and_gets_no_packets_until_it_is_repaired(quirk, cause):
     async def script(controls, observer):
         assert cause in observer.problems()["n2"]
@@ -94,7 +99,7 @@ def test_a_node_without_a_working_tunnel_names_the_cause_and_gets_no_packets_unt
     simulate(script, quirk=quirk, on=["n2"])
 
 
-@pytest.mark.parametrize(("quirk", "cause"), [("blocks_tunnel", "open UDP port 17478"), ("lacks_vxlan", "Unknown device type")])
+@pytest.mark.parametrize(("quirk", "cause"), CAUSES)
 def test_doctor_explain_and_what_if_name_the_cause(quirk, cause, capsys):
     async def script(controls, _):
         facts = diagnosis.snapshot(controls.cluster)
@@ -191,7 +196,7 @@ def test_a_node_whose_speaker_does_not_return_keeps_its_connections_and_swallows
 
 @pytest.mark.parametrize("mode", ["layer2", "bgp-graceful"])
 @pytest.mark.parametrize("is_tainted", [False, True])
-def test_an_uninstall_removes_the_tunnel_and_the_forwarding_rules_although_ips_have_rings(mode, is_tainted):
+def test_an_uninstall_removes_the_tunnel_and_the_forwarding_rules_although_ips_have_shares(mode, is_tainted):
     async def script(controls):
         await controls.wait_for_pods()
         await asyncio.sleep(20)
@@ -199,9 +204,9 @@ def test_an_uninstall_removes_the_tunnel_and_the_forwarding_rules_although_ips_h
             taint = {"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}
             controls.cluster.api.patch("/api/v1/nodes/n1", {"spec": {"taints": [taint]}})
             await asyncio.sleep(1)
-        assert all(node.tunnel and node.tables.get("netdev") for node in controls.nodes)
+        assert all(node.tunnel and node.tables.keys() >= {"ip", "ip6"} for node in controls.nodes)
         await controls.uninstall()
-        assert not any(node.tunnel or node.tables.get("netdev") for node in controls.nodes)
+        assert not any(node.tunnel or node.tables.keys() & {"ip", "ip6"} for node in controls.nodes)
 
     layout = layout_with_homes(3, recommended=True, direct=True)
     run(replace(layout, ips=tuple(replace(ip, mode=mode) for ip in layout.ips)), script)

@@ -55,7 +55,7 @@ class NodeLoss:
             causes += self._pods.by_external_ip(key)
         is_forwarded_to = not self._site.forwarded_ips[self.node].isdisjoint(service.addresses)
         if self._site.features.steers and (causes or is_forwarded_to):
-            causes += self._of_forwarding(service)
+            causes += self._of_forwarding(service, is_forwarded_to=is_forwarded_to)
         return causes
 
     def of_ingress(self, ingress: Route, controllers: Sequence[ServiceKey]) -> list[Cause]:
@@ -118,7 +118,7 @@ class NodeLoss:
         remedy = "Let a second node announce the IP: check maintenance, nodeSelectors, interfaces and BGP sessions."
         return Cause(limits.UNTIL_REPAIR, f"no other node can announce {name}", remedy)
 
-    def _of_forwarding(self, service: Service) -> Iterator[Cause]:
+    def _of_forwarding(self, service: Service, *, is_forwarded_to: bool) -> Iterator[Cause]:
         name = self._site.services[service.key].metadata.name
         has_udp_flows = any(port != DNS_PORT for port in service.udp_ports)
         yield self._site.features.detection
@@ -126,5 +126,5 @@ class NodeLoss:
         is_outbid = service.key in self._site.outbidding.services
         if service.direct_return and not is_outbid:
             yield Cause(limits.FORWARDED, "has direct server return", service=name)
-        elif has_udp_flows and (is_outbid or is_layer2):
+        elif has_udp_flows and (is_outbid or is_layer2 or is_forwarded_to):
             yield Cause(limits.FORWARDED, "has a UDP port", service=name)

@@ -16,10 +16,10 @@ async def check() -> None:
     await program.run("conntrack", "--stats")
 
 
-async def flows_to(addresses: Collection[IPAddress], *filters: str) -> AsyncIterator[list[Flow]]:
+async def flows_to(addresses: Collection[IPAddress]) -> AsyncIterator[list[Flow]]:
     """Yield batches of the TCP and UDP flows whose original destination is one of these IPs."""
     by_text = {str(address).encode(): address for address in addresses}
-    async for lines in _dump(*filters):
+    async for lines in _dump():
         yield list(flows.parse(lines, by_text))
 
 
@@ -38,16 +38,6 @@ async def _dump(*filters: str) -> AsyncIterator[bytes]:
         lines, _, rest = (rest + piece).rpartition(b"\n")
         yield lines
         await asyncio.sleep(0)
-
-
-async def delete_closed(addresses: Collection[IPAddress]) -> None:
-    """Delete the TIME_WAIT entries of these IPs.
-
-    Such an entry makes the packets of another node's connection with the same ports invalid, and kube-proxy drops those.
-    """
-    closed = ("--proto=tcp", "--state=TIME_WAIT")
-    affected = {flow.address async for batch in flows_to(addresses, *closed) for flow in batch}
-    await _delete((*closed, f"--orig-dst={address}") for address in affected)
 
 
 async def delete_flows(doomed: Collection[FlowGroup]) -> None:

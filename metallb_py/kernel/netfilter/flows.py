@@ -1,4 +1,4 @@
-"""Parses conntrack's flows, and computes for each the same bucket and fingerprint (hash) as the nftables rules do. Pure."""
+"""Parses conntrack's flows, and computes the same buckets and hashes as the nftables rules do. Pure."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ from config.model import IPAddress
 
 MODULUS: Final = 0xFFFFFFFF
 """The modulus of nft's `jhash` expression. jhash() also uses it as a mask of 32 bits."""
-PROTOCOLS: Final = {"tcp": 6, "udp": 17}
-"""The IP protocol numbers. They also seed the fingerprints."""
 
 _ENTRY: Final = re.compile(
     rb"^(tcp|udp) +\d+ (?:\d+ )?(?:(\w+) )?src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)", re.MULTILINE
@@ -62,21 +60,10 @@ class Flow(msgspec.Struct, frozen=True, gc=False):
         """Whether the connection was closed or reset."""
         return self.state in _ENDED
 
-    @property
-    def opening(self) -> bool:
-        """Whether the connection's handshake is incomplete. conntrack keeps one that has failed for up to two minutes."""
-        return self.state.startswith("SYN")
-
     def bucket(self, *, by_client: bool) -> int:
-        """Return the last byte of the client's port; of its IP if `by_client`, or for UDP, whose fragments have no ports."""
+        """Return the last byte of the client's port; of its IP if `by_client`, or for UDP."""
         by_address = by_client or self.protocol == "udp"
         return self.client.packed[-1] if by_address else self.client_port & 0xFF
-
-    @property
-    def fingerprint(self) -> int:
-        """What `jhash` computes from the addresses and ports."""
-        key = self.client.packed + self.address.packed + struct.pack("!HxxHxx", self.client_port, self.port)
-        return jhash(key, PROTOCOLS[self.protocol])
 
 
 def parse(lines: bytes, addresses: Mapping[bytes, IPAddress]) -> Iterator[Flow]:

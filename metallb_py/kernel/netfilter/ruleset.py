@@ -12,13 +12,19 @@ from typing import Final
 
 import msgspec
 
+from config.model import IPAddress
+
 NAME: Final = "metallb-py"
 EXPIRED: Final = "meta mark & 0 != @lease accept"
 """Skips the rules after it once the lease has expired. `meta mark & 0` is always 0, the lease's only element."""
 
 
+FAMILIES: Final = {"inet": 1, "ip": 2, "netdev": 5, "ip6": 10}
+"""The numbers by which netlink knows the families."""
+
+
 class Kind(msgspec.Struct, frozen=True):
-    """A table and its lease. A datagram to `port` on 127.0.0.1 renews that for `lease_s`, in a base chain with this `hook`."""
+    """A table and its lease. A datagram to `port` on loopback renews that for `lease_s`, in a base chain with this `hook`."""
 
     family: str
     port: int
@@ -29,13 +35,26 @@ class Kind(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         return f"{self.family} {self.name}"
 
+    @property
+    def loopback(self) -> str:
+        """The address of the lease's datagrams."""
+        return "::1" if self.family == "ip6" else "127.0.0.1"
+
+
+class Tee(msgspec.Struct, frozen=True):
+    """A `chain` that sends a copy of a packet through a `device`, to the gateway for the packet's `meta priority`."""
+
+    chain: str
+    device: str
+    gateways: Mapping[int, IPAddress]
+
 
 class Ruleset(msgspec.Struct, frozen=True):
     """The rules of each chain and the hook of each base chain; the declaration of each set or map, and elements for them.
 
     Loading replaces the elements of a map, and of the sets in `refilled`. It adds to those of other sets. A `constant` map is
     named after its content, and filled only once. `leases` has the seconds of further sets like the table's own lease, for
-    rules that must stop matching sooner.
+    rules that must stop matching sooner. The rules `on_datagram` get what Table.send() sends, instead of the lease.
     """
 
     chains: Mapping[str, Collection[str]] = {}
@@ -46,6 +65,8 @@ class Ruleset(msgspec.Struct, frozen=True):
     constant: Collection[str] = ()
     leases: Mapping[str, int] = {}
     refilled: Collection[str] = ()
+    on_datagram: Collection[str] = ()
+    tee: Tee | None = None
 
 
 class Outline(msgspec.Struct, frozen=True):
@@ -57,8 +78,8 @@ class Outline(msgspec.Struct, frozen=True):
     """The maps that the last transaction has left for the next one to delete."""
 
 
-def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = False) -> str:
-    """Return the nft script that turns the table `before` into `ruleset`. If `partial`, it leaves other objects alone.
+def script(kind: Kind, before: Outline, ruleset: Ruleset) -> str:
+    """Return the nft script that turns the table `before` into `ruleset`.
 
     Maps are deleted one transaction later. The kernel empties a deleted map at once, while packets may still be in the old
     rules. The script ends with a command that lists a part of the table. That keeps nft 1.0.6 from reading other tables, and
@@ -70,8 +91,9 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
         return f"delete table {kind.family} handle {before.handle}\nlist table {kind}\n"
     leases = {**ruleset.leases, "lease": kind.lease_s}
     updates = " ".join(f"update @{name} {{ meta mark & 0 }}" for name in leases)
-    renew = f"ip daddr 127.0.0.1 udp dport {kind.port} udp length > 8 {updates} drop"  # Not for an empty datagram.
-    chains = {**ruleset.chains, "lease": [renew]}
+    to_table = f"{'ip6' if kind.family == 'ip6' else 'ip'} daddr {kind.loopback} udp dport {kind.port}"
+    renew = f"udp length > 8 {updates}"  # Not for an empty datagram.
+    chains = {**ruleset.chains, "lease": [f"{to_table} {rule} drop" for rule in (*ruleset.on_datagram, renew)]}
     hooks = {**ruleset.hooks, "lease": kind.hook}
     sets = dict(ruleset.sets)
     elements = dict(ruleset.elements)
@@ -79,7 +101,7 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
         sets[name] = f"typeof meta mark; flags dynamic, timeout; timeout {lease_s}s; size 64"
         elements[name] = [0]
     wanted: dict[str, Mapping[str, object]] = {"chain": chains, "set": sets, "map": ruleset.maps}
-    present = sorted((what, name) for what, name in before.objects if name in wanted[what] or not partial)
+    present = sorted(before.objects)
     filled = {name for what, name in present if what == "map" and name in ruleset.constant}
     refilled = (ruleset.maps.keys() - filled).union(ruleset.refilled)
     kept = {("map", name) for name in _unused_maps(before, ruleset)}
@@ -89,7 +111,9 @@ def script(kind: Kind, before: Outline, ruleset: Ruleset, *, partial: bool = Fal
     lines += [f"add set {kind} {name} {{ {declaration}; }}" for name, declaration in sets.items()]
     lines += [f"add map {kind} {name} {{ {declaration}; }}" for name, declaration in ruleset.maps.items()]
     # Flushing comes first, because nothing can be deleted while a rule refers to it.
-    lines += [f"flush {what} {kind} {name}" for what, name in present if what == "chain" or name in refilled]
+    tee_chain = ruleset.tee and ruleset.tee.chain  # tee.py replaces its rules.
+    flushed = [(what, name) for what, name in present if (name != tee_chain if what == "chain" else name in refilled)]
+    lines += [f"flush {what} {kind} {name}" for what, name in flushed]
     lines += [f"delete {what} {kind} {name}" for what, name in deleted]
     for name in chains:
         hook = f" {{ {hooks[name]}; }}" if name in hooks else ""

@@ -17,12 +17,11 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from metallb_py.kernel.netfilter import program, ruleset
+from metallb_py.kernel.netfilter import program, ruleset, tee
 from metallb_py.kernel.netfilter.program import ProgramError
-from metallb_py.kernel.netfilter.ruleset import Kind, Outline, Ruleset
+from metallb_py.kernel.netfilter.ruleset import FAMILIES, Kind, Outline, Ruleset
 from metallb_py.kernel.netlink.client import attribute, connect, exchange
 
-_NETLINK_NETFILTER: Final = 12
 _NFT_MSG_GETSETELEM: Final = 0xA0D
 _NLA_F_NESTED: Final = 0x8000
 # The attributes of that message, from linux/netfilter/nf_tables.h.
@@ -32,7 +31,6 @@ _ELEMENTS: Final = 3
 _ELEMENT: Final = 1
 _KEY: Final = 1
 _VALUE: Final = 1
-_FAMILIES: Final = {"inet": 1, "netdev": 5}
 
 
 class Table:
@@ -55,15 +53,17 @@ class Table:
             self._socket = self._bind()
         self._send(b"")
 
-    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
-        """Replace the table's content; no rules remove the table. If `partial`, other chains and sets stay."""
+    async def load(self, rules: Ruleset) -> None:
+        """Replace the table's content; no rules remove the table."""
         async with self._writing:
             if self._expected != Outline() and not rules.chains:  # Removing the table needs its handle.
                 self._expected = None
-            before = await self._apply(rules, partial=partial)
+            before = await self._apply(rules)
             self.loaded = bool(rules.chains)
             self._sets = rules.sets
-            self._expected = None if partial else ruleset.outline(before, rules)
+            self._expected = ruleset.outline(before, rules)
+            if rules.tee is not None:
+                tee.fill(self._kind, rules.tee)
         if not self.renew() and not self.renew():  # The first call may fail on a datagram from before the load.
             raise OSError(f"the table {self._kind} does not get the datagrams that renew it")
 
@@ -73,6 +73,10 @@ class Table:
             return True
         escaped_the_rule = self._send(b"lease")  # The rule that renews the lease drops the datagram.
         return not escaped_the_rule
+
+    def send(self, payload: bytes) -> None:
+        """Send a datagram to the rules `on_datagram`."""
+        self._send(payload)
 
     async def listing(self) -> str:
         """Return the table without the elements of its named sets; nothing if it does not exist.
@@ -101,10 +105,10 @@ class Table:
             elements = attribute(outer | _NLA_F_NESTED, elements)
         table_name = attribute(_TABLE, f"{self._kind.name}\0".encode())
         set_name = attribute(_SET, f"{name}\0".encode())
-        header = struct.pack("B3x", _FAMILIES[self._kind.family])
+        header = struct.pack("B3x", FAMILIES[self._kind.family])
         request_without_number = header + table_name + set_name + elements[:-4]
         present = set()
-        with connect(_NETLINK_NETFILTER) as netlink:
+        with connect(tee.NETLINK_NETFILTER) as netlink:
             for number in numbers:
                 request = request_without_number + struct.pack("=I", number)
                 with suppress(FileNotFoundError):
@@ -124,10 +128,6 @@ class Table:
         """Remove elements from a set."""
         await self._edit(elements, ("add", name), ("delete", name))  # Add first: deleting an expired one would fail.
 
-    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
-        """Move elements to another set in one transaction, so that no packet finds them in neither."""
-        await self._edit(elements, ("add", source), ("delete", source), ("add", target))
-
     def close(self) -> None:
         """Stop renewing the lease."""
         if self._socket is not None:
@@ -135,7 +135,7 @@ class Table:
         self._socket = None
         self.loaded = False
 
-    async def _apply(self, rules: Ruleset, *options: str, partial: bool = False) -> Outline:
+    async def _apply(self, rules: Ruleset, *options: str) -> Outline:
         """Run the transaction, and once more with a new listing if nft rejects it. Return the outline from before."""
 
         async def attempt() -> Outline:
@@ -143,7 +143,7 @@ class Table:
             self._expected = None
             if before is None:
                 before = ruleset.parse(await self.listing())
-            if script := ruleset.script(self._kind, before, rules, partial=partial):
+            if script := ruleset.script(self._kind, before, rules):
                 await self._run(*options, "--file=-", script=script)
             return before
 
@@ -160,13 +160,16 @@ class Table:
                 await self._run("--file=-", script=script)
 
     def _bind(self) -> socket.socket:
-        lease_socket = socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        loopback = self._kind.loopback
+        lease_socket = socket.socket(
+            socket.AF_INET6 if ":" in loopback else socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
+        )
         try:
-            lease_socket.bind(("127.0.0.1", self._kind.port))
+            lease_socket.bind((loopback, self._kind.port))
         except OSError as error:
             lease_socket.close()
             raise OSError(
-                f"cannot use UDP port {self._kind.port} of 127.0.0.1, as with another speaker on this node: {error.strerror}"
+                f"cannot use UDP port {self._kind.port} of {loopback}, as with another speaker on this node: {error.strerror}"
             ) from error
         return lease_socket
 
@@ -178,10 +181,10 @@ class Table:
         if self._socket is None:
             return False
         try:
-            self._socket.sendto(payload, ("127.0.0.1", self._kind.port))
+            self._socket.sendto(payload, (self._kind.loopback, self._kind.port))
         except OSError as error:
             raise OSError(
-                f"a firewall drops UDP to 127.0.0.1:{self._kind.port}, which renews the rules: {error.strerror}"
+                f"a firewall drops UDP to {self._kind.loopback}:{self._kind.port}, which renews the rules: {error.strerror}"
             ) from error
         arrived = False
         with suppress(BlockingIOError):

@@ -66,6 +66,11 @@ def pack(kind: int, flags: int, payload: bytes) -> bytes:
 def exchange(netlink: socket.socket, kind: int, payload: bytes, flags: int = 0) -> Iterator[Message]:
     """Send a request, and yield the replies up to the acknowledgment or the end of the dump."""
     netlink.send(pack(kind, NLM_F_REQUEST | flags, payload))
+    yield from replies(netlink)
+
+
+def replies(netlink: socket.socket) -> Iterator[Message]:
+    """Yield the replies to what was sent, up to the acknowledgment or the end of the dump."""
     while True:
         for message in _split(netlink.recv(1 << 16)):
             if message[0] in {_NLMSG_DONE, _NLMSG_ERROR}:

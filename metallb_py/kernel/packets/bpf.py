@@ -374,3 +374,14 @@ def _append_tree(
 def matching(*checks: tuple[int, int, int]) -> tuple[Instruction, ...]:
     """Return a program that accepts the frames in which each (load, offset, value) matches."""
     return (*_require(*checks), _ACCEPTED)
+
+
+def in_range(load: int, offset: int, lowest: int, highest: int) -> tuple[Instruction, ...]:
+    """Return a program that accepts the frames in which one field has a value in this range."""
+    return (
+        Instruction(load, 0, 0, offset),
+        Instruction(JUMP_GREATER_OR_EQUAL, 0, 2, lowest),
+        Instruction(JUMP_GREATER_OR_EQUAL, 1, 0, highest + 1),
+        _ACCEPTED,
+        _DROPPED,
+    )

@@ -92,8 +92,8 @@ class HostProber:
             return HostState.ALIVE
         return HostState.SILENT if probes_pass else HostState.UNKNOWN
 
-    async def has_stopped(self, target: IPAddress, control: IPAddress | None) -> bool:
-        """Return whether a host that refuses its speaker's port also refuses those of the speaker's sidecar and of its kubelet.
+    async def has_stopped(self, target: IPAddress, memberlist_port: int, control: IPAddress | None) -> bool:
+        """Return whether a host refuses the ports of its speaker, of the speaker's sidecar, and of its kubelet.
 
         The sidecar outlasts a crash of the speaker and a restart of the kubelet or k3s, and the kubelet outlasts a Pod.
         A firewall can refuse too, so the live host `control` must accept.
@@ -102,13 +102,8 @@ class HostProber:
         if control is not None:
             expected |= {(control, SENTINEL_PORT): True, (control, KUBELET_PORT): True}
         with suppress(OSError):  # No socket could be opened.
-            return await asyncio.gather(*itertools.starmap(self._accepts, expected)) == list(expected.values())
-        return False
-
-    async def refuses(self, address: IPAddress, port: int) -> bool:
-        """Return whether a host answers that nothing listens on a TCP port."""
-        with suppress(OSError):  # No socket could be opened.
-            return await self._accepts(address, port) is False
+            if await self._accepts(target, memberlist_port) is False:
+                return await asyncio.gather(*itertools.starmap(self._accepts, expected)) == list(expected.values())
         return False
 
     async def _accepts(self, address: IPAddress, port: int) -> bool | None:

@@ -140,18 +140,12 @@ class Hosts:
         A speaker that has left, or that Kubernetes knows to be down, may lack its sidecar because its Pod is being replaced.
         """
         target = probe.target
-        node = NodeName(target.name)
-        row = self._peers[node]
+        row = self._peers[NodeName(target.name)]
         was_killed = row.speaker is SpeakerState.DEAD and (row.pod is PodSign.STILL_READY or row.host is Host.SILENT)
-        may_have_stopped = bool(probe.controls) and (was_killed or row.speaker is SpeakerState.SUSPECTED)
-        is_repeated = row.host is Host.SILENT
-        if not (may_have_stopped or row.may_only_be_silent) or not await self._prober.refuses(target.address, target.port):
+        if not probe.controls or not (was_killed or row.speaker is SpeakerState.SUSPECTED):
             return False
-        self._peers.port_refused(node)
-        if not may_have_stopped:
-            return False
-        control = None if is_repeated else probe.controls[0].address  # Its kubelet would log each repetition.
-        return await self._prober.has_stopped(target.address, control)
+        control = None if row.host is Host.SILENT else probe.controls[0].address  # Its kubelet would log each repetition.
+        return await self._prober.has_stopped(target.address, target.port, control)
 
     async def _compare(self, probe: ProbeHost, patience: Callable[[], int]) -> HostState:
         """Return whether a host is alive, by probing it together with the hosts of live members (the "controls").

@@ -240,7 +240,8 @@ class ResponderEngine:
     def announce(self, addresses: Iterable[IPAddress], *, once: bool = False) -> None:
         """Announce these addresses again if they are owned, in all rounds or just once."""
         again = frozenset(addresses)
-        self._before_announcing(again)
+        if not once:  # That only answers one host's claim.
+            self._before_announcing(again)
         self._perform(self._responder.announce(again, self._loop.time(), once=once), ())
 
     def send_held(self) -> None:

@@ -23,10 +23,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from typing import Any, Final
 
-from config.model import IPAddress, ServiceKey
+from config.model import ServiceKey
 from metallb_py.kernel.timer import Timer
 from metallb_py.kube.informer import Reflector
 from speaker.decide.peer_table import PeerTable
@@ -109,10 +109,6 @@ class EndpointAvoidance:
             or self.kernel.finding_pods.problem  # The routes to this node's Pods cannot be read.
             or self._environment.proxy.problem  # kube-proxy does not seem to handle the Services.
         )
-
-    def redirected_ips(self) -> Iterable[IPAddress]:
-        """Return the external IPs that have a redirect, once for each of their ports."""
-        return (frontend.address for frontend in self.avoider.redirects.backends)
 
     def services_changed(self, services: Collection[ServiceKey]) -> None:
         """Record that these Services, of any type, or their EndpointSlices have changed."""

@@ -10,7 +10,7 @@ Shares are computed for a Service, but apply to an IP, which several Services ma
 
     1. sync()        picks the Services to recompute, a batch at a time, so that a large cluster does not block the speaker
     2. _update()     recomputes one Service (service_shares.py), files the result under its IPs, and reports what has changed
-    3. _merge_ips()  combines the Services of each affected IP into `shares`, which the forwarder reads
+    3. _merge_ips()  combines the Services of each affected IP into `shares`, which the lap's rules follow
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _ServicesOnIp(msgspec.Struct):
         """Return the IP's shares.
 
         Services on one IP normally have equal shares, so the first by name stands for all.
-        While any of them waits, this node leaves its own share with the node that served it before (placement.py).
+        While any of them waits, this node leaves its own share with the node that served it before (lap/ips.py).
         """
         first = self.by_service[min(self.by_service)]
         return interned(replace(first, waiting=True)) if self.waiting else first
@@ -61,7 +61,7 @@ def _affects_all_services(before: World, after: World) -> bool:
 class DirectReturn:
     """Computes and reports each node's share, or fraction of new connections, of the Services with direct server return.
 
-    The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to the forwarder.
+    The reconcile loop calls sync() until nothing is `pending`, and passes `shares` to the lap.
 
     `is_ready` says whether the local kube-proxy serves a Service, and `warn` writes an Event.
     The labels of `gauge` are a Service, an IP and a node.
@@ -74,12 +74,10 @@ class DirectReturn:
         warn: Callable[[ServiceKey, str, str], None],
         gauge: Gauge,
     ) -> None:
-        self.shares: Mapping[IPAddress, Shares] = {}
-        """The shares of each IP. The mapping, and each value, stays the same object until its content changes."""
+        self.shares: dict[IPAddress, Shares] = {}
+        """The shares of each IP. Equal ones are one object."""
         self.pending: dict[ServiceKey, None] = {}
         """The Services whose shares may be out of date, as an ordered set."""
-        self.is_in_bulk = False
-        """Whether most Services of the last batch shared one computation, and another batch follows at once."""
         self._plan = plan
         self._is_ready = is_ready
         self.warn = warn
@@ -92,10 +90,10 @@ class DirectReturn:
         self._touched_ips: list[IPAddress] = []
         """The IPs whose entry in `_by_ip` may be newer than `shares`."""
 
-    def sync(self, world: World, decided: Collection[ServiceKey] | None = None) -> None:
+    def sync(self, world: World, decided: Collection[ServiceKey] | None = None) -> list[IPAddress]:
         """Recompute the shares of the Services whose election was just `decided`, and of one batch of pending Services.
 
-        Without `decided`, any Service may have changed.
+        Without `decided`, any Service may have changed. Return the IPs whose shares have.
         """
         before = self._world
         self._world = world
@@ -109,8 +107,7 @@ class DirectReturn:
         for key in just_decided | oldest_pending:
             del self.pending[key]
             self._update(key)
-        self._merge_ips()
-        self.is_in_bulk = len(oldest_pending) > 2 * size and bool(self.pending)
+        return self._merge_ips()
 
     def _next_batch(self, size: int) -> Iterator[ServiceKey]:
         """Yield the oldest pending Services: `size` of them, or more if they share one computation."""
@@ -154,11 +151,11 @@ class DirectReturn:
                 on_ip.waiting.add(key)
         self._touched_ips += before.by_ip | after.by_ip
 
-    def _merge_ips(self) -> None:
-        """Update `shares` for the touched IPs. Readers compare by identity, so the mapping is copied at the first change."""
+    def _merge_ips(self) -> list[IPAddress]:
+        """Update `shares` for the touched IPs, and return those that have changed."""
         touched = self._touched_ips
         self._touched_ips = []
-        shares = None
+        changed = []
         for ip in touched:
             on_ip = self._by_ip.get(ip)
             merged = on_ip.merged() if on_ip is not None and on_ip.by_service else None
@@ -166,12 +163,12 @@ class DirectReturn:
                 self._by_ip.pop(ip, None)
             if merged is self.shares.get(ip):
                 continue
-            if shares is None:
-                shares = self.shares = dict(self.shares)
+            changed.append(ip)
             if merged is None:
-                del shares[ip]
+                del self.shares[ip]
             else:
-                shares[ip] = merged
+                self.shares[ip] = merged
+        return changed
 
     def _waits_for_proxy(self, service: Service) -> bool:
         """Return whether this node's kube-proxy has yet to catch up with a Service, so that connections could fail here."""

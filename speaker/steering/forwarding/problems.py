@@ -12,6 +12,7 @@ Each caller has a question of its own. A reason is a text for the operator, and 
     to_report()          log, Events, /status  tell the operator of a known fault
     false_alarm_risk()   memberlist            detect failures slowly, while a needless failover could break connections
     unsupported()        runner.py             turn forwarding off
+    steers()             the other speakers    give shares only to a node that is READY
     untested()           /status               say which nodes have yet to answer
     is_starting()        BGP                   hold a route back until the first rules, if they can be expected
     rules_pending()      the readiness probe   pause a rolling update of the speakers
@@ -19,12 +20,14 @@ Each caller has a question of its own. A reason is a text for the operator, and 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from config.text import join_limited
-from speaker.steering.forwarding.loading.loader import Loader
-from speaker.steering.forwarding.machine.state import ForwardingState
-from speaker.steering.forwarding.routing.move_readiness import MoveReadiness
+from speaker.decide.health import Steers
+from speaker.decide.world import World
+from speaker.steering.forwarding.lap.tables import LapTables
+from speaker.steering.forwarding.move_readiness import MoveReadiness
 from speaker.steering.forwarding.tunnel.runner import Tunnel
 from speaker.steering.rule_loading.environment import Environment
 
@@ -33,9 +36,9 @@ from speaker.steering.rule_loading.environment import Environment
 class ForwardingProblems:
     """A live view of what keeps this node from forwarding. `environment` has the start-up checks and kube-proxy's state."""
 
-    state: ForwardingState
+    world: Callable[[], World]
     environment: Environment
-    loader: Loader
+    tables: LapTables
     tunnel: Tunnel
     move_readiness: MoveReadiness
 
@@ -43,7 +46,12 @@ class ForwardingProblems:
 
     def to_report(self) -> str:
         """Return a known reason why connections would not survive a move of an IP."""
-        if problem := self._nftables_problem() or self.environment.proxy.problem or self.tunnel.state.problem:
+        if (
+            problem := self.tunnel.error
+            or self.tables.job.problem
+            or self.environment.proxy.problem
+            or self.tunnel.state.problem
+        ):
             return problem
         return "" if self.untested() else self.move_readiness.first_problem  # The next node may yet answer.
 
@@ -54,17 +62,13 @@ class ForwardingProblems:
     def unsupported(self) -> str:
         """Return why kube-proxy, the kernel or the network rules forwarding out. A failed update does not: it is retried."""
         tunnel = self.tunnel.state
-        return self.environment.proxy.problem or self.loader.obstacle or (tunnel.problem if tunnel.is_off else "")
-
-    def _nftables_problem(self) -> str:
-        """Return why the kernel cannot run the rules at all, or else why their updates fail."""
-        return self.loader.obstacle or self.loader.problem
+        return self.environment.proxy.problem or (tunnel.problem if tunnel.is_off else "")
 
     # Waiting, which is no fault
 
     def untested(self) -> str:
         """Return which speakers have yet to answer through the tunnel."""
-        world = self.state.world
+        world = self.world()
         awaited = self.tunnel.state.awaited(world.me, world.cluster)
         return f"no answer through the tunnel yet from {join_limited(awaited, 4)}" if awaited else ""
 
@@ -72,21 +76,25 @@ class ForwardingProblems:
         """Return whether this node has no forwarding rules yet, but should have them soon."""
         if not self.environment.checks.done.is_set():  # The start-up checks are still running.
             return True
-        has_rules = self.state.phase.is_ready or bool(self.state.inherited.in_rules)
-        if has_rules:
+        if self._has_own_rules() or self.tables.is_inherited:
             return False
         proxy = self.environment.proxy
         proxy_is_unfit = bool(proxy.problem) and not proxy.is_starting  # After a reboot, kube-proxy may only be late.
-        expects_no_rules = proxy_is_unfit or bool(self._nftables_problem() or self.tunnel.state.problem)
-        return not expects_no_rules
+        return not (proxy_is_unfit or self.tables.job.problem or self.tunnel.state.problem)
 
     def rules_pending(self) -> str:
-        """Return why a rolling update must not stop the next speaker yet.
+        """Return why a rolling update must not stop the next speaker yet: its IPs would have to wait for this node's rules."""
+        is_loading = not self.unsupported() and not self._has_own_rules() and not self.tables.job.problem
+        return "loading the rules of traffic steering" if is_loading else ""
 
-        Until this node has loaded its rules, it may keep packets that it should forward. Other nodes make up for that by
-        visiting it last, which works for only one such node at a time.
-        """
-        phase = self.state.phase
-        is_loading = phase.can_forward and not phase.is_ready
-        is_in_use = self.state.inherited.in_rules or self.state.placement.rings  # Else no IP needs rules.
-        return "loading the rules of traffic steering" if is_loading and is_in_use else ""
+    def steers(self) -> Steers:
+        """Return what to tell the other speakers. It stays LOADING while no node has answered a test, and one should."""
+        if self.unsupported():
+            return Steers.NO
+        tunnel = self.tunnel.state
+        is_unproven = not tunnel.open_to and self.untested()
+        has_problem = tunnel.problem or self.tables.job.problem
+        return Steers.READY if self._has_own_rules() and not has_problem and not is_unproven else Steers.LOADING
+
+    def _has_own_rules(self) -> bool:
+        return self.tables.loaded is not None and not self.tables.loaded.only_answers

@@ -1,8 +1,7 @@
-"""Shows what connection forwarding does in the log, Events and metrics."""
+"""Shows the connections that this node drains in the log, Events and metrics."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 
 from config.model import IPAddress, NodeName
@@ -11,34 +10,33 @@ from metallb_py.kube.events import EventRecorder
 from metallb_py.telemetry.log import get_logger
 from speaker.reporting.metrics import SteeringMetrics
 
-type Forwarded = Mapping[IPAddress, Mapping[NodeName, int | None]]
-"""For each IP, the open connections on each of its previous owners; None until they are counted."""
-
 
 class ForwardingReporter:
-    """Tells operators how many connections this node forwards, and to which nodes. `forwarded` keeps that for /status."""
+    """Tells operators how many connections other nodes forward to this one."""
 
     def __init__(self, me: NodeName, recorder: EventRecorder, metrics: SteeringMetrics) -> None:
-        self.forwarded: Forwarded = {}
         self._me = me
         self._recorder = recorder
         self._metrics = metrics
         self._log = get_logger("steering")
-        self._forwarded_to: set[NodeName] = set()
+        self._counts: Mapping[IPAddress, int | None] = {}
+        self._total = 0
 
-    def forwarded_connections(self, forwarded: Forwarded) -> None:
-        """Report the open connections that this node forwards to the previous owners of its IPs."""
-        totals: Counter[NodeName] = Counter()
-        for counts in forwarded.values():
-            for node, count in counts.items():
-                if count:
-                    totals[node] += count
-        for node in sorted(totals.keys() - self._forwarded_to):
-            self._log.info("connections_forwarded", to=node, connections=totals[node])
-            note = f"{self._me} forwards {totals[node]} open connections to this node, which announced their IPs before"
-            node_events.inform(self._recorder, node, "ConnectionsForwarded", note)
-        for node in sorted(self._forwarded_to - totals.keys()):
-            self._log.info("connections_no_longer_forwarded", to=node)
-        self.forwarded = forwarded
-        self._forwarded_to = set(totals)
-        self._metrics.connections.set(totals.total())
+    def draining(self, counts: Mapping[IPAddress, int | None]) -> None:
+        """Report the open connections to each IP that has moved away; None if they are not counted yet."""
+        self._counts = counts
+        if None in counts.values():
+            return
+        total = sum(filter(None, counts.values()))
+        if total and not self._total:
+            self._log.info("connections_forwarded", to=self._me, connections=total)
+            note = f"{total} open connections still pass through this node, although their IPs have moved"
+            node_events.inform(self._recorder, self._me, "ConnectionsForwarded", note)
+        elif self._total and not total:
+            self._log.info("connections_no_longer_forwarded", to=self._me)
+        self._total = total
+        self._metrics.connections.set(total)
+
+    def status(self) -> dict[str, dict[str, int | None]]:
+        """Return the counts for /status."""
+        return {str(ip): {self._me: count} for ip, count in self._counts.items() if count != 0}

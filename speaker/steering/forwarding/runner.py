@@ -1,65 +1,62 @@
-"""Runs connection forwarding: the I/O around its state machine (forwarder.py).
+"""Runs connection forwarding: tells the lap's rules what the speaker knows, and the speaker how far those rules are.
 
-    elections, layer 2 announcements  --+                   +-->  rules to load (loading/)
-    messages of other speakers        --+-->  Forwarder  ---+-->  messages to other speakers
-    the loader and the tunnel         --+                   +-->  this node's published state: no, loading or ready
+    elections and shares    -->  lap/ips.py         --+
+    memberlist, the tunnel  -->  lap/nodes.py       --+-->  lap/tables.py  -->  announcements that have waited go out
+    this node's health      -->  lap/own_faults.py  --+
 
-An input only updates the state machine, and asks for a *step*. step() then produces all outputs, so many inputs can share one.
+An input only records a fact, and asks for a *step*. step() then produces all outputs, so many inputs can share one.
 speaker/steering/runner.py owns the timer that calls it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
-from itertools import chain
+from functools import lru_cache
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.direct_return import Shares
 from speaker.decide.health import Steers
-from speaker.decide.plan import Plan
+from speaker.decide.peer_table import Host, PeerTable
+from speaker.decide.plan import Change, Plan
 from speaker.decide.steering_facts import SteeringFacts
-from speaker.gossip.membership import Membership
-from speaker.gossip.ring_messages import Message
+from speaker.decide.world import NO_NODES, Cluster, World
 from speaker.inputs.observe import Observer
-from speaker.layer2.planned_moves import PlannedMoves
-from speaker.steering.forwarding import full_conntrack, published
-from speaker.steering.forwarding.loading.loader import TICK_S, Loader, Watched
-from speaker.steering.forwarding.machine.forwarder import Forwarder
-from speaker.steering.forwarding.machine.move_follower import Change
-from speaker.steering.forwarding.model import loader_requests
-from speaker.steering.forwarding.model.startup import PhaseEvent
+from speaker.inputs.stores import all_not_ready
+from speaker.steering.forwarding import full_conntrack
+from speaker.steering.forwarding.lap.drains import Drains
+from speaker.steering.forwarding.lap.ips import SETTLE_S, History, IpHistories, routing_of
+from speaker.steering.forwarding.lap.nodes import LapNodes
+from speaker.steering.forwarding.lap.own_faults import OwnFaults
+from speaker.steering.forwarding.lap.rules import ONLY_ANSWERS, Lap
+from speaker.steering.forwarding.lap.tables import LapTables
+from speaker.steering.forwarding.move_readiness import MoveReadiness
 from speaker.steering.forwarding.problems import ForwardingProblems
 from speaker.steering.forwarding.reporter import ForwardingReporter
-from speaker.steering.forwarding.routing.move_readiness import MoveReadiness
-from speaker.steering.forwarding.step_pacing import StepPacing
 from speaker.steering.forwarding.tunnel.device import OpenTunnel
 from speaker.steering.forwarding.tunnel.runner import Tunnel
 from speaker.steering.rule_loading.environment import Environment
 
-LAST_LOAD_S: Final = 2.0
-"""How long a speaker that stops waits for its rules."""
-LAST_LOAD_POLL_S: Final = 0.05
-DATAGRAM_MAX: Final = 1000
-"""A message with more bytes than this is sent over TCP."""
+HOLD_S: Final = 5.0
+"""The longest that an announcement waits for its rules."""
+ROUTES_PAUSE_S: Final = 5.0
+"""All BGP IPs are unsettled at most this often. SETTLE_S has room for it."""
 
 
 class ConnectionForwarding:
-    """Keeps open connections working when their IP moves to or from this node.
+    """Keeps open connections working when their packets begin to reach this node, or cease to.
 
-    Call step() after every change of the other nodes' state, and at the `forwarder`'s wake_at().
-    Keep the tasks of `loader` and `tunnel` running.
-    Ask held_until() whether an announcement must wait for its rules, and `problems` whether forwarding works.
+    Call step() after every change of the other nodes' state, and at wake_at(). Keep the tasks of `tables`, `drains` and
+    `tunnel` running. Ask held_until() whether an announcement must wait for its rules, and `problems` whether forwarding works.
 
     Args:
         observer: Has the current snapshot of the cluster.
         plan: This node's layer 2 decisions.
-        membership: Carries messages to the other speakers, and knows which are alive.
+        peers: Says which speakers and hosts are alive.
         environment: This node's kernel and Service proxy.
         reporter: Shows the state to operators.
         step_soon: Asks the caller for a step() in the next turn of the event loop.
@@ -71,7 +68,7 @@ class ConnectionForwarding:
         self,
         observer: Observer,
         plan: Plan,
-        membership: Membership,
+        peers: PeerTable,
         environment: Environment,
         reporter: ForwardingReporter,
         *,
@@ -81,110 +78,136 @@ class ConnectionForwarding:
     ) -> None:
         self.on_release: Callable[[], None] = lambda: None
         """Lets the announcements go out that no longer wait for their rules. Call it after each step."""
-        self._observer = observer
-        self._membership = membership
-        self._peers = membership.peers
+        self._world = observer.world
+        self._peers = peers
         self._environment = environment
         self._reporter = reporter
         self._step_soon = step_soon
         self._publish = publish
         self._now = asyncio.get_running_loop().time
-        self.forwarder = Forwarder(observer.world, plan, self._peers)
-        self._state = self.forwarder.state
-        self.loader = Loader(environment, self._on_result)
-        """Runs nft and reads conntrack in the background."""
-        self.tunnel = Tunnel(observer.world, self._follow_tunnel, environment, open_tunnel)
+        self.ips = IpHistories(observer.world)
+        self._nodes = LapNodes(peers, lambda node: all_not_ready(observer.stores.nodes, [node]))
+        self._own_faults = OwnFaults()
+        self.tables = LapTables(environment, on_lost=self._restore_tunnel)
+        self.tunnel: Tunnel = Tunnel(observer.world, step_soon, environment, open_tunnel, self.tables.connect)
+        self.drains = Drains(self.ips, environment, lambda: self._lap.node_ips)
+        self._move_readiness = MoveReadiness(plan)
+        self.problems = ForwardingProblems(lambda: self._world, environment, self.tables, self.tunnel, self._move_readiness)
+
+        self._has_plan = False
+        """Whether every Service has had an election since this speaker has joined, with its own report in the snapshot."""
+        self._lap = ONLY_ANSWERS
+        self._histories: tuple[int, Mapping[IPAddress, History]] = (-1, {})
+        """A copy of the IPs' histories, with its version."""
+        self._waiting_routers: set[IPAddress] = set()
+        """The IPs whose shares have `router_waits`."""
+        self._has_new_shares = False
+        self._has_backlog = True
+        self._held: dict[IPAddress, float] = {}
+        self._asks_all_until = 0.0
+        """Until when any node may have UDP flows without saying so, as after a partition."""
+        self._routing: object = None
+        self._watched: Collection[NodeName] = NO_NODES
+        self._may_unsettle_routes_at = 0.0
         self._conntrack_full = False
-        self._move_readiness = MoveReadiness(plan, self._state.neighbors)
-        self.problems = ForwardingProblems(self._state, environment, self.loader, self.tunnel, self._move_readiness)
-        self._inbox: deque[Message] = deque()
-        self._pacing = StepPacing()
 
     # Inputs
 
-    def attach(self, planned_moves: PlannedMoves, on_release: Callable[[], None]) -> None:
-        """Register the IPs that layer 2 is handing to other nodes, and a callback for when delayed announcements may go out."""
-        self._state.planned_moves = planned_moves
+    def attach(self, on_release: Callable[[], None]) -> None:
+        """Register the callback for when delayed announcements may go out."""
         self.on_release = on_release
 
     def decided(
         self,
+        world: World,
         services: Collection[ServiceKey],
-        changed: Collection[Change],
+        changes: Collection[Change],
         shares: Mapping[IPAddress, Shares],
+        reshared: Collection[IPAddress],
         *,
         complete: bool,
-    ) -> float | None:
-        """Pass a batch of election results to the state machine. Return in how many seconds a step is due, if at all.
+    ) -> None:
+        """Apply a batch of election results.
 
-        `services` were elected, and `changed` lists those with a new result. `shares` says how direct server return divides
-        each IP's connections. `complete` says that no further Service waits for its election.
+        `services` were elected, and `changes` lists those with a new result. Of the IPs with `shares` of direct server return,
+        `reshared` have changed. `complete` says that no further Service waits for its election.
         """
-        world = self._observer.world
-        has_backlog = not complete  # Further batches will follow.
-        backlog_began_or_ended = has_backlog != self._pacing.has_backlog
-        cluster_changed = world.cluster is not self._state.world.cluster or world.links is not self._state.world.links
-        self._pacing.has_backlog = has_backlog
-
+        before = self._world
+        self._world = world
         self.tunnel.follow(world)
-        self._move_readiness.decided(service for service, _before, _after in changed)
-        self._follow_support()  # kube-proxy may just have started. That enables forwarding, and lets this node win IPs.
-        self.forwarder.services_changed(world, services)
-        self.forwarder.moves.decided(world, changed, shares, self._now())
-        if complete:
-            self.forwarder.advance(PhaseEvent.PLAN_COMPLETE, self._now())
+        self._move_readiness.decided(change.key for change in changes)
+        self.ips.follow(world, services, changes, is_starting=not self._has_plan)
+        self.ips.follow_shares(shares, reshared)
+        self._waiting_routers.difference_update(reshared)
+        self._waiting_routers.update(ip for ip in reshared if ip in shares and shares[ip].router_waits)
+        self._has_new_shares |= bool(reshared)
+        self._has_backlog = not complete
+        moved = self.ips.take_moved()
+        self._unsettle(moved)
+        if world.cluster is not before.cluster:
+            self._follow_routing(before.cluster, world.cluster)
 
-        needs_step = changed or backlog_began_or_ended or cluster_changed or self.forwarder.is_behind
-        if not needs_step:
-            return None
-        self._pacing.batches_since_step += 1
-        is_urgent = self._pacing.is_step_urgent(services, len(self._state.placement.rings), self._observer.world)
-        return 0 if is_urgent else TICK_S
+        if self._has_plan:
+            decisions = (decision for change in changes for decision in (change.before, change.after) if decision)
+            self.drains.review([*moved, *(address for decision in decisions for address in decision.addresses)])
+        elif complete and not world.join_wait and self._is_own_report_in(world.cluster):
+            self._has_plan = True
+            self.drains.review(self.ips.by_ip, from_before_start=True)
+        for _, earlier, decision in changes:
+            if decision is not None and decision.announce is not None and (earlier is None or earlier.announce is None):
+                self._hold(ip for ip in decision.addresses if ip in self.ips.by_ip and self.ips.by_ip[ip].previous)
+        self._step_soon()
+
+    def _is_own_report_in(self, cluster: Cluster) -> bool:
+        """Return whether the snapshot says that this node forwards, if it does. Shares are computed from that."""
+        report = cluster.health.get(self._world.me)
+        return report is None or report.steers is not Steers.NO or bool(self.problems.unsupported())
+
+    def _follow_routing(self, before: Cluster, cluster: Cluster) -> None:
+        """Unsettle the BGP IPs if the nodes that advertise them may have changed, and notice if this one has ceased to."""
+        routing = routing_of(cluster) if cluster.config.peers else None
+        if routing != self._routing:
+            self._routing = routing
+            self._unsettle_routes()
+        if self._has_plan and _eligibility_of(self._world.me, cluster) != _eligibility_of(self._world.me, before):
+            self.drains.review(self.ips.by_ip)
+
+    def _unsettle_routes(self) -> None:
+        if self._now() >= self._may_unsettle_routes_at:
+            self._may_unsettle_routes_at = self._now() + ROUTES_PAUSE_S
+            self._unsettle(self.ips.routed())
+
+    def _unsettle(self, addresses: Collection[IPAddress]) -> None:
+        if addresses:
+            self.tables.unsettle(addresses)
+            self.tunnel.test(self._lap.order.udp)
 
     def announcing(self, addresses: Collection[IPAddress]) -> None:
-        """Prepare the forwarding rules before these IPs are announced again, since another node may have served them."""
-        with self._observer.failures.isolate("traffic steering", "preparing for an announcement"):
-            self.forwarder.partitions.announcing(addresses, self._now(), cut_off=self.is_cut_off())
-        self._step_soon()
+        """Prepare the rules before these IPs are announced again, since any other node may have served them."""
+        if addresses:
+            self._unsettle(addresses)
+            self._asks_all_until = self._now() + SETTLE_S
+            self._hold(addresses)
+            self._step_soon()
 
     def claimed(self, address: IPAddress, node: NodeName) -> None:
         """Record that another node has announced one of this node's IPs, and so may have accepted connections to it."""
-        self.forwarder.partitions.claimed(address, node, self._now())
+        self.ips.claimed(address, node)
+        self.tables.unsettle([address])
         self._step_soon()
 
-    def receive(self, message: Message) -> None:
-        """Queue another speaker's message."""
-        self._inbox.append(message)
-        if len(self._inbox) == 1:
-            asyncio.get_running_loop().call_soon(self._receive_next)  # Not now: an exception here would stop memberlist.
+    def _restore_tunnel(self) -> None:
+        self.tunnel.restore()
 
-    def member_joined(self) -> None:
-        """Ask for a step, which answers the queries that arrived before their sender joined."""
-        if self.forwarder.answerer.deferred:
-            self._step_soon()
-
-    def _receive_next(self) -> None:
-        """Handle one message in this turn of the event loop. All nodes may answer at once, each about thousands of IPs."""
-        message = self._inbox.popleft()
-        if self._inbox:
-            asyncio.get_running_loop().call_soon(self._receive_next)
-        self.forwarder.received(message, self._now())
-        self._step_soon()
-
-    def _on_result(self, result: loader_requests.LoaderResult) -> None:
-        self.forwarder.follow_kernel(result, self._now())
-        self._environment.changed()  # That leads to a step.
-
-    def _follow_tunnel(self) -> None:
-        self._move_readiness.tunnel_changed()
-        self.forwarder.follow_tunnel(self.tunnel.state, self._now())
-        self._step_soon()
+    def _hold(self, addresses: Iterable[IPAddress]) -> None:
+        for address in addresses:
+            self._held.setdefault(address, self._now() + HOLD_S)
 
     # What the rest of the speaker asks
 
     def held_until(self, address: IPAddress) -> float:
         """Return until when an IP's announcement waits for its forwarding rules; 0 once they are loaded."""
-        return self._state.announcement_delays.until.get(address, 0.0)
+        return self._held.get(address, 0.0)
 
     def is_starting(self) -> bool:
         """Return whether this node has no forwarding rules yet, but should have them soon."""
@@ -192,90 +215,94 @@ class ConnectionForwarding:
 
     def is_cut_off(self) -> bool:
         """Return whether this node hears neither another host nor a client. Then the others' silence proves nothing."""
-        can_count_packets = not self.problems.unsupported()
-        # While this node is alone, its rules count the clients' packets. `hears_clients` is None until those counters are read.
-        may_hear_clients = can_count_packets and self.loader.hears_clients is not False
+        may_hear_clients = not self.problems.unsupported() and self.tables.hears_clients is not False
         return self._peers.is_alone() and not may_hear_clients
+
+    def asked_nodes(self) -> frozenset[NodeName]:
+        """Return the nodes that get packets. It matters whether their hosts are alive."""
+        return self._lap.order.reachable
 
     # Steps
 
-    @property
-    def has_scheduled_step(self) -> bool:
-        """Whether elections are queued and decided() has already asked for a step. Other changes should wait for that step.
-
-        Each earlier step would find new rules to load, and each load would cause the next step.
-        """
-        return self._pacing.batches_since_step > 0 and self._pacing.has_backlog
-
-    def step(self, other_ips: Iterable[IPAddress] = ()) -> None:
-        """Recompute the rules, request that they be loaded, and tell the other speakers.
-
-        While this node hears no other host, the rules count the clients' packets for is_cut_off(): those to the IPs that
-        have forwarding rules, and those to `other_ips`.
-        """
-        self._pacing.batches_since_step = 0
-        self._follow_support()
-        request = self.forwarder.step(self._now(), cut_off=self.is_cut_off())
-        self._send()
-        own_addresses = self._state.neighbors.addresses(self._observer.world.me)
-        self.loader.carry_out(request, self._to_watch(other_ips), own_addresses)
-        self._follow_loading()
-        self._publish_state()
-        if not self._pacing.has_backlog:
-            self._move_readiness.update(self._observer.world)
-
-    def report(self) -> None:
-        """Pass the number of forwarded connections to the log, Events and metrics."""
-        if not self.forwarder.is_behind:
-            self._reporter.forwarded_connections(dict(self._state.review.forwarded))
-
-    async def finish_loading(self, step_now: Callable[[], None]) -> None:
-        """Wait until the loaded rules reflect that this node has handed its IPs over. The speaker's exit would kill nft."""
-        self._state.placement.handed_over()
-        step_now()
-        gives_up_at = self._now() + LAST_LOAD_S
-        while self._state.phase.is_ready and self._now() < gives_up_at:
-            if self._state.is_all_loaded():
-                return
-            await asyncio.sleep(LAST_LOAD_POLL_S)
-
-    def _follow_support(self) -> None:
-        """Turn forwarding on or off, according to whether kube-proxy, the kernel and the network support it."""
-        event = PhaseEvent.CANNOT_FORWARD if self.problems.unsupported() else PhaseEvent.CAN_FORWARD
-        self.forwarder.advance(event, self._now())
-
-    def _to_watch(self, other_ips: Iterable[IPAddress]) -> Watched:
-        """Return the interfaces and IPs on which to count client packets, to find out whether this node is partitioned."""
-        if not self._peers.is_alone() or not self._state.phase.can_forward:
-            return frozenset()
-        placement = self._state.placement
-        devices = self._state.neighbors.devices
-        ips = chain(placement.rings, other_ips)
-        return {(device, ip) for ip in ips for device in devices(ip, routed=placement.is_routed(ip))}
-
-    def _send(self) -> None:
-        for node, message in self.forwarder.take_outbox():
-            payload = msgspec.json.encode(message)
-            self._membership.send_to_node(node, payload, reliably=len(payload) > DATAGRAM_MAX)
-
-    def _follow_loading(self) -> None:
-        """Advance the start-up phase when the rules have been loaded, or have failed to load."""
-        if self.loader.problem:
-            self.forwarder.advance(PhaseEvent.UPDATES_FAIL, self._now())
-        elif self._rules_are_current():
-            self.forwarder.advance(PhaseEvent.RULES_COMPLETE, self._now())
-
-    def _rules_are_current(self) -> bool:
-        """Return whether the loaded rules reflect all elections and shares."""
-        if self._pacing.has_backlog or not self._state.is_all_loaded():
-            return False
-        return published.has_reached_snapshot(self._observer.world)
-
-    def _publish_state(self) -> None:
-        """Tell the other speakers whether this node forwards (`Steers`), and whether it can serve what they forward."""
-        world = self._observer.world
-        tunnel = self.tunnel.state
+    def step(self) -> None:
+        """Plan the rules, release the announcements whose rules are loaded, and tell the other speakers."""
+        world = self._world
+        self.tunnel.watch(self._peers.with_host(Host.ANSWERS))
+        if (watched := self._peers.watched()) != self._watched:  # A router with BFD may be quicker than memberlist.
+            self._watched = watched
+            self._unsettle_routes()
         read_sysctl = self._environment.host.read_sysctl
         self._conntrack_full = full_conntrack.explains_fault(world, read_sysctl, did_before=self._conntrack_full)
-        steering_facts = replace(tunnel.steering_facts, conntrack_full=self._conntrack_full)
-        self._publish(published.steers(self._state.phase, tunnel, world), steering_facts)
+
+        before = self._lap
+        self._lap = ONLY_ANSWERS if self.problems.unsupported() else self._plan_lap()
+        self._held = {ip: until for ip, until in self._held.items() if self._now() < until and self._awaits_rules(ip)}
+        if self._has_plan:
+            # A new Service can wait, and so can an IP that has moved between other nodes, and shares of which more follow.
+            has_all_shares = self._has_new_shares and not self._has_backlog
+            is_urgent = bool(self._held) or has_all_shares or replace(before, ips={}) != replace(self._lap, ips={})
+            self.tables.want(self._lap, is_urgent=is_urgent)
+            self._has_new_shares &= self._has_backlog
+
+        drains = not self._has_plan or bool(self.drains.counts)
+        facts = replace(self.tunnel.state.steering_facts, conntrack_full=self._conntrack_full, drains=drains)
+        self._publish(self.problems.steers(), facts)
+        self._move_readiness.update(world, self.tunnel.state)
+
+    def _plan_lap(self) -> Lap:
+        world = self._world
+        cluster = world.cluster
+        now = self._now()
+        if self._histories[0] != self.ips.version:
+            self._histories = (self.ips.version, dict(self.ips.by_ip))
+        ips = self._histories[1]
+        order = self._nodes.order(
+            cluster,
+            self.tunnel.state,
+            now,
+            cut_off=self.is_cut_off(),
+            asks_all=now < self._asks_all_until or bool(cluster.config.peers),
+            router_waits=bool(self._waiting_routers),
+        )
+        disowned = self._own_faults.disowned(world, ips, now, conntrack_full=self._conntrack_full)
+        return Lap(ips, order, disowned, _node_ips(cluster), listens=self._peers.is_alone())
+
+    def _awaits_rules(self, address: IPAddress) -> bool:
+        """Return whether rules are on their way without which an IP's packets could miss their connections."""
+        if self.problems.unsupported() or self.tables.job.problem:
+            return False
+        loaded = self.tables.loaded
+        if loaded is None or address not in loaded.ips:
+            return True
+        order = self._lap.order
+        return not (order.reachable <= loaded.order.reachable and set(order.udp) <= set(loaded.order.udp))
+
+    def wake_at(self) -> float | None:
+        """Return when the next step() is due."""
+        times = (self._nodes.wake_at, self._own_faults.wake_at, self._asks_all_until, *self._held.values())
+        return min((at for at in times if self._now() < at < math.inf), default=None)
+
+    def report(self) -> None:
+        """Pass the number of draining connections to the log, Events and metrics."""
+        self._reporter.draining(self.drains.counts)
+
+    async def stop(self, *, replaced: bool, uninstalled: bool) -> None:
+        """Remove the rules and the tunnel, unless a speaker follows, or other nodes may have to reach connections here."""
+        self.tables.unsettle(self.ips.by_ip)  # Nobody will tell the rules of the next moves.
+        may_be_asked = bool(self.tunnel.state.open_to) and self.drains.has_served
+        remove = uninstalled or not (replaced or may_be_asked)
+        await self.tables.close(remove=remove)
+        await self.tunnel.device.close(remove=remove)
+
+
+def _eligibility_of(node: NodeName, cluster: Cluster) -> object:
+    """Return what decides, besides the Services, whether a node advertises routes."""
+    health = cluster.health.get(node)
+    return cluster.config, cluster.nodes.get(node), health and health.faults
+
+
+@lru_cache(maxsize=1)  # A Cluster is compared by identity.
+def _node_ips(cluster: Cluster) -> frozenset[IPAddress]:
+    reports = filter(None, map(cluster.last_health, cluster.nodes))
+    reported = frozenset(own.ip for health in reports for own in health.addresses)
+    return reported.union(*(node.addresses for node in cluster.nodes.values()))

@@ -129,4 +129,4 @@ def _bgp_warning(obstacle: str, world: World) -> str:
     """
     if not obstacle or world.me != bgp_shares.event_writer(world.cluster):
         return ""
-    return f"Connections break when the router chooses another node: {obstacle}"
+    return f"Each node serves the connections that the router sends it: {obstacle}"

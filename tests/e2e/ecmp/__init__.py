@@ -1,1 +1,1 @@
-"""Direct server return with BGP, on against off: annotated and plain Services go through the same events in one lab."""
+"""Open connections with ECMP: Services with and without direct server return go through the same events in one lab."""

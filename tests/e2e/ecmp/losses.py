@@ -51,10 +51,9 @@ class Losses:
             if setup.mode == ON:
                 yield loss, self.by_service[replace(setup, mode=OFF)]
 
-    def assert_breaks_only_without_annotation(self) -> None:
-        for on, off in self.pairs():
-            assert not on.broken, f"flows broke with the annotation\n{self}"
-            assert off.broken, f"the event has moved no flows\n{self}"
+    def assert_no_flow_broke(self) -> None:
+        for setup, loss in self.by_service.items():
+            assert not loss.broken, f"flows to {setup.name} broke\n{self}"
 
     def assert_on_is_no_worse(self) -> None:
         for on, off in self.pairs():

@@ -1,4 +1,4 @@
-"""A lab with the recommended install and one BIRD router, in which every Service exists with and without the annotation."""
+"""A lab with the recommended install and one router, in which every Service exists with and without the annotation."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from lab.routers import fabric
 from lab.routers.model import Kind
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
+from speaker.steering.forwarding.lap import rules
 from tests.e2e.ecmp import network
 from tests.e2e.ecmp.flows import open_flows
 from tests.e2e.ecmp.losses import OFF, ON, Loss, Losses
@@ -50,13 +51,13 @@ class EcmpSite(Cluster):
                 self.ips[Setup(mode, policy, workload, workloads)] = [str(pool[number]) for pool in network.POOL.values()]
         self.annotated = [setup for setup in self.ips if setup.mode == ON]
 
-    def build(self, *, two_racks: bool = False) -> None:
+    def build(self, *, router: Kind = Kind.BIRD, two_racks: bool = False) -> None:
         """Set up the network, install metallb-py, and wait until all Services answer."""
         network.put_clients_behind_router(self)
         if two_racks:
             self.gateways.append(network.move_last_node_to_second_rack(self))
         apply_manifests(self)
-        self.set_routers(fabric.configurations(self.topology, kinds=[Kind.BIRD], hold_time_s=HOLD_TIME_S))
+        self.set_routers(fabric.configurations(self.topology, kinds=[router], hold_time_s=HOLD_TIME_S))
         workloads = {setup.workload for setup in self.ips}
         self.user.apply_documents(objects.workload(workload, VICTIM, pre_stop_s=0) for workload in workloads)
         self.wait_for_pods(SYSTEM)
@@ -96,6 +97,14 @@ class EcmpSite(Cluster):
         events.replace_speaker(self, VICTIM)
         wait_for(lambda: VICTIM in self.statuses(), "the new speaker")
         self.wait_for_routes(ALL)
+
+    def expire_forwarding_rules(self, node: str) -> None:
+        """End the leases of any rules that a former speaker has left on a node, instead of waiting for that."""
+        tables = self.run(node, "nft", "list tables").splitlines()
+        for family in ("ip", "ip6"):
+            table = f"{family} {rules.NAME}"
+            if f"table {table}" in tables:
+                self.run(node, "nft", f"flush set {table} lease; flush set {table} short_lease")
 
     def annotate(self, setups: Collection[Setup], *, on: bool) -> None:
         change = f"{DIRECT_RETURN}=true" if on else f"{DIRECT_RETURN}-"

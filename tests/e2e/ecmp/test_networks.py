@@ -1,4 +1,4 @@
-"""Networks in which some nodes cannot pass packets to each other. Each has its own lab, because it exists before metallb-py."""
+"""Other networks: with FRR, a filter, or two racks. Each has its own lab, because it exists before metallb-py."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from lab.cluster.handle import SYSTEM
+from lab.routers.model import Kind
 from tests.e2e.ecmp import network
 from tests.e2e.ecmp.site import ALL, OWN_IPS, EcmpSite
 from tests.support.labs import Lab, running_lab
@@ -20,6 +22,31 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
+@pytest.mark.needs("vtysh")
+def test_planned_work_breaks_no_flow_with_frr(lab: Lab) -> None:
+    site = EcmpSite(lab.paths, OWN_IPS)
+    site.build(router=Kind.FRR)
+    site.wait_for_shares(ALL)
+
+    with site.measure("maintenance with FRR") as losses:
+        site.start_maintenance()
+    losses.assert_no_flow_broke()
+
+    with site.measure("end of maintenance with FRR") as losses:
+        site.stop_maintenance()
+        site.wait_for_shares(ALL)
+    losses.assert_no_flow_broke()
+
+    containers = site.speaker_containers()
+    containers[0]["env"].append({"name": "UPDATED", "value": "true"})
+    with site.measure("rolling update of the speakers with FRR") as losses:
+        site.set_speaker_containers(containers, "RollingUpdate")
+        site.wait_for_pods(SYSTEM)
+        site.wait_for_routes(ALL)
+        site.wait_for_shares(ALL)
+    losses.assert_no_flow_broke()
+
+
 def test_nodes_share_behind_a_source_ip_filter(lab: Lab) -> None:
     site = EcmpSite(lab.paths, OWN_IPS)
     with network.source_ip_filter(site):
@@ -28,11 +55,13 @@ def test_nodes_share_behind_a_source_ip_filter(lab: Lab) -> None:
         with site.measure("annotation added behind a source IP filter") as losses:
             site.annotate(site.annotated, on=True)
             site.wait_for_shares(ALL)
-        losses.assert_on_is_no_worse()
+        losses.assert_no_flow_broke()
+        losses.assert_outage_within(0)
 
         with site.measure("speaker restart behind a source IP filter") as losses:
             site.replace_speaker()
-        losses.assert_on_is_no_worse()
+        losses.assert_no_flow_broke()
+        losses.assert_outage_within(0)
 
 
 def test_nodes_share_only_within_their_rack(lab: Lab) -> None:

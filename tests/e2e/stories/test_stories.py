@@ -42,10 +42,17 @@ def test_only_the_paused_nodes_service_loses_traffic_in_lab_and_model() -> None:
 
 
 @long
+def test_a_rehash_without_traffic_steering_breaks_connections_in_lab_and_model() -> None:
+    record = play_in_lab("rehash")
+    in_model = losses.in_model(model.run_story(record.story), record.losses)
+    assert record.losses["web-70"].broken, record.timeline
+    assert in_model["web-70"].broken
+
+
+@long
 def test_the_lab_plays_every_kind_of_event_and_recovers() -> None:
     record = play_in_lab("every_event")
     notes = [text for _, text in record.timeline]
     played = {type(event) for event in record.story.events if f"SKIPPED {event}" not in notes}
     assert played == set(get_args(story.AnyEvent)) - set(ONLY_SIMULATED)
     assert record.recovered
-    assert record.losses["web-72"].broken, "no flow moved to another node, although the next hops changed many times"

@@ -15,7 +15,7 @@ import pytest
 
 from metallb_py.kernel.netfilter.flows import Flow
 from metallb_py.kernel.netfilter.ruleset import Ruleset
-from speaker.steering.forwarding.rules.forward_rules import KIND
+from speaker.steering.forwarding.lap.rules import KINDS
 from tests.support import virtual_time
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.generate import generate
@@ -120,8 +120,8 @@ def test_an_exception_in_a_daemon_is_a_finding():
 def test_an_unknown_nftables_expression_is_rejected():
     world = World(virtual_time.VirtualLoop(), seed=0)
     world.loop.close()
-    table = Table(KIND, world, world.chance("numgen"))
-    table.commit(Ruleset({"pass": ["ct state new accept"]}, {"pass": 'ingress device "eth0" priority 0'}), partial=False)
+    table = Table(KINDS[4], world, world.chance("numgen"))
+    table.commit(Ruleset({"pass": ["ct state new accept"]}, {"pass": "type filter hook prerouting priority 0"}))
     flow = Flow("tcp", "", ip_address("192.0.2.1"), 1024, ip_address("192.0.2.2"), 80)
     with pytest.raises(NotImplementedError, match="ct state new"):
-        table.run("eth0", Packet(flow).reset("syn"))
+        table.run("hook prerouting", Packet(flow).reset("syn"))

@@ -89,8 +89,7 @@ def test_a_client_may_give_up_while_no_reachable_node_has_all_pods_of_a_shared_i
     layout = Layout(nodes=2, recommended=True, ips=(shared, behind_other_router, rehashed), second_network=("n1", "n2"))
     event = story.RefuseSession(mode="bgp-bfd", node="n1", seconds=20)
     outcome = run_story(Story(sequential=True, seed=0, layout=layout, events=(event,)))
-    assert {broken.service for broken in outcome.breaks if broken.unservable_for_s} == {"dns-72"}
-    assert {broken.service for broken in outcome.breaks if not broken.unservable_for_s} == {"dns-74"}
+    assert {(broken.service, bool(broken.unservable_for_s)) for broken in outcome.breaks} == {("dns-72", True)}
     assert not outcome.findings
 
     # A short period does not explain why a client has waited for so long.

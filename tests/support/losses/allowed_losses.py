@@ -185,7 +185,7 @@ class Cell:
     @property
     def is_steered(self) -> bool:
         """Whether open connections survive when their traffic moves."""
-        return self.recommended and (self.mode.peer is None or self.direct)
+        return self.recommended
 
 
 @dataclass(frozen=True, slots=True)

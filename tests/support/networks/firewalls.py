@@ -20,8 +20,9 @@ from lab.network import netns
 from lab.network.topology import DEFAULT_BIG_NETWORK, NETWORK6, POD_NETWORK, POD_NETWORK6
 from lab.paths import REPO_ROOT
 from lab.supervision.lifecycle import PrerequisiteError
-from speaker.steering.forwarding.model import tunnel
+from speaker.steering.forwarding.tunnel import state as tunnel
 
+LAB_NODES = f"{DEFAULT_BIG_NETWORK} {NETWORK6}"
 _UNPACK = """
 download() {
     missing=$(apt-get --simulate --no-install-recommends install firewalld ufw | awk '/^Inst/ {print $2}')
@@ -61,20 +62,22 @@ _SCRIPTS = {
 
 
 @contextmanager
-def running(name: str, namespace: str, *, opens_tunnel: bool = True) -> Iterator[None]:
+def running(
+    name: str, namespace: str, *, opens_tunnel: bool = True, node_cidrs: str = LAB_NODES, afterwards: str = ""
+) -> Iterator[None]:
     """Start a firewall with its defaults. Afterwards its processes end, but its rules stay.
 
-    Without `opens_tunnel`, the manual's commands for the tunnel's port are left out.
+    Without `opens_tunnel`, the manual's commands for the tunnel's port are left out. `afterwards` has further commands.
     """
     page = (REPO_ROOT / "docs/networks/firewalls.md").read_text(encoding="utf-8")
     (manual,) = re.findall(rf"## {name}\n\n```sh\n(.*?)```", page, re.DOTALL)
     if not opens_tunnel:
         manual = "\n".join(line for line in manual.splitlines() if str(tunnel.PORT) not in line)
-    script = f"{{ {_PRIVATE_FILES}{_SCRIPTS[name].format(manual=manual)}\n}} >&2; echo ready; cat"
+    script = f"{{ {_PRIVATE_FILES}{_SCRIPTS[name].format(manual=manual)}\n{afterwards}\n}} >&2; echo ready; cat"
     command = netns.enter(namespace, ["unshare", "--mount-proc", "--pid", "--kill-child", "sh", "-ec", script])
     with tempfile.TemporaryDirectory() as scratch:
         variables = {"PACKAGES": str(unpacked()), "SCRATCH": scratch, "PODS": f"{POD_NETWORK} {POD_NETWORK6}"}
-        variables["NODE_CIDRS"] = f"{DEFAULT_BIG_NETWORK} {NETWORK6}"
+        variables["NODE_CIDRS"] = node_cidrs
         variables["PATH"] = "/usr/sbin:/usr/bin"
         with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
             assert shell.stdout.readline() == b"ready\n", f"{name} did not start"

@@ -329,8 +329,11 @@ class Clients:
         is_tcp = packet.flow.protocol == "tcp"
         trip = path.deliver(packet.reset("syn" if is_tcp else ""), self._host, first, network)
         if is_tcp and trip.loss is None:
+            opened_on = trip.nodes[-1]
+            opened_on.conntrack[packet] = Tracked(trip.pod, trip.pod.container)
             again = path.forward(packet.reset("ack"), self._host, first, network)
-            if again.loss or again.nodes[-1] is not trip.nodes[-1]:
+            del opened_on.conntrack[packet]
+            if again.loss or again.nodes[-1] is not opened_on:
                 return Trip(again.nodes, again.loss or Loss.SPLIT_HANDSHAKE)
         return _through_ingress(trip, packet.version)
 

@@ -17,6 +17,7 @@ from speaker.run import Speaker
 from tests.support.simulated_cluster import netfilter, sockets, tunnel
 from tests.support.simulated_cluster.api import ApiServer
 from tests.support.simulated_cluster.gossip import Gossip, GossipSockets
+from tests.support.simulated_cluster.node import Node
 from tests.support.simulated_cluster.plan import FIRST, PRE_STOP_S
 from tests.support.simulated_cluster.pods import SPEAKER_LABELS, SYSTEM, Pod
 from tests.support.simulated_cluster.programs import Sidecar
@@ -33,7 +34,13 @@ class ServerContainer:
     def __init__(self, world: World, pod: Pod) -> None:
         self._process = pod.node.start_process(pod.name)
         self._process.at_exit.append(partial(world.note, "Pod", f"{pod} stops listening"))
+        self._process.at_exit.append(partial(self._close_sockets, pod.node))
+        self.has_closed_sockets = False
+        """Whether its peers were told of its exit, as they are unless the node was off or cut off."""
         world.note("Pod", f"{pod} listens")
+
+    def _close_sockets(self, node: Node) -> None:
+        self.has_closed_sockets = node.powered and not node.dead_links
 
     @property
     def exited(self) -> bool:

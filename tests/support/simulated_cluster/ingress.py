@@ -103,6 +103,8 @@ class Upstream:
         return None if named is self.tracked.pod else named
 
     def send(self) -> Trip:
+        if self._packet is not None and self.tracked.container.has_closed_sockets:
+            self.close()
         if self._packet is None:
             return self._open()
         trip = self._ingress.send(self._packet.reset("ack"))

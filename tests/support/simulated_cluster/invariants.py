@@ -6,10 +6,7 @@ oracle.py decides which violations break the promise.
 
 from __future__ import annotations
 
-from typing import Final
-
 from metallb_py.kernel.netfilter.flows import Flow
-from speaker.steering.forwarding.rules.next_hop_rules import RING_TTL
 from tests.support.losses.allowed_losses import Backends
 from tests.support.simulated_cluster.cluster import Cluster, Service
 from tests.support.simulated_cluster.nftables import ACCEPT, Packet
@@ -19,10 +16,6 @@ from tests.support.simulated_cluster.packet_path import Loss, Trip
 from tests.support.simulated_cluster.plan import BACKEND
 from tests.support.simulated_cluster.pods import CLIENT_POD_NUMBER, Pod
 from tests.support.simulated_cluster.world import Line
-
-SETS: Final = ("open", "opening", "closing")
-READING_S: Final = 2.0
-"""The time for a running speaker to copy conntrack into its sets."""
 
 
 class Invariants:
@@ -35,7 +28,6 @@ class Invariants:
         self._client = cluster.switch.outsiders["client"]
         self._outcome = outcome
         self._began_at = cluster.world.now
-        self._unrecorded_since: dict[Packet, float] = {}
         self._reported: set[tuple[object, ...]] = set()
 
     def sent_from_outside(self, packet: Packet, trip: Trip) -> None:
@@ -44,18 +36,10 @@ class Invariants:
         last = trip.nodes[-1]
         if trip.loss is Loss.DROPPED:
             self._report(Breach.DROPS, last, packet, trip)
-        elif self._path.tracked(last, packet):
-            if trip.loss is None:
-                self._check_served(packet, trip)
-        elif len(trip.nodes) > 1:
-            if server := self._server_of(packet):
-                self._check_astray(packet, trip, server)
-            elif packet.flag != "ack":
-                self._check_new(packet, trip)
-
-    def sent_from_inside(self, packet: Packet, node: Node) -> None:
-        if packet in node.conntrack and _recognises(node, packet):
-            self._report(Breach.RECORDS_OWN_CLIENT, node, packet, Trip([node]))
+            return
+        has_ended_lap = len(trip.nodes) > 1 and trip.loss is None and not self._path.tracked(last, packet)
+        if has_ended_lap and (server := self._server_of(packet)):
+            self._check_astray(packet, trip, server)
 
     def sent_to_backend(self, packet: Packet, trip: Trip) -> None:
         flow = packet.flow
@@ -79,40 +63,10 @@ class Invariants:
             self._reported.add((breach, node))
             self._record(breach, node, BACKEND, f"{node} {breach.deed}: from {flow.client} to {flow.address}", None)
 
-    def _check_served(self, packet: Packet, trip: Trip) -> None:
-        """The packet has reached its server. Rules that keep all packets of a bucket need no sets for it."""
-        *passing, server = trip.nodes
-        is_missing = server in passing and not _recognises(server, packet) and _was_recording(server)
-        if not is_missing or server.speaker.process.closed:
-            self._unrecorded_since.pop(packet, None)
-            return
-        since = self._unrecorded_since.setdefault(packet, self._world.now)
-        if self._world.now - since > READING_S + server.quirks.conntrack_dump_s:
-            self._report(Breach.DOES_NOT_RECORD, server, packet, trip)
-
     def _check_astray(self, packet: Packet, trip: Trip, server: Node) -> None:
-        """The packet was passed on, and missed `server`. Once round the ring, its bucket's server rightly keeps it."""
-        *passing, last = trip.nodes
-        if server in passing:
-            self._report(Breach.PASSES_OWN, server, packet, trip)
-        elif trip.loss is None and last not in passing and self._is_reachable(server, packet.flow):
-            self._report(Breach.DEAD_END, last, packet, trip)
-
-    def _check_new(self, packet: Packet, trip: Trip) -> None:
-        """The first packet of a connection was passed on."""
-        *passing, last = trip.nodes
-        if _has_speaker(last) and _began_lap(last, packet, trip):
-            # The running speakers have made it the bucket's server. Current rules would have returned the packet to it too.
-            passing = passing[: passing.index(last)]
-        outdated = [node for node in passing if not _has_speaker(node)]
-        if not outdated:
-            return
-        able = [node for node in self._cluster.nodes.values() if self._can_serve(node, packet.flow)]
-        if last in able or any(map(_has_speaker, able)):
-            return
-        for node in outdated:
-            if node in able:
-                self._report(Breach.TURNS_AWAY, node, packet, trip)
+        """The packet has made a lap, and ended at another node than its `server`."""
+        if self._is_reachable(server, packet.flow):
+            self._report(Breach.PASSES_OWN if server in trip.nodes else Breach.MISSES, trip.nodes[-1], packet, trip)
 
     def _server_of(self, packet: Packet) -> Node | None:
         for node in self._cluster.nodes.values():
@@ -130,12 +84,6 @@ class Invariants:
     def _is_reachable(self, node: Node, flow: Flow) -> bool:
         service = self._service_of(flow)
         return service is not None and self._cluster.switch.passes(self._client, node, service.pool.network)
-
-    def _can_serve(self, node: Node, flow: Flow) -> bool:
-        if not self._is_reachable(node, flow):
-            return False
-        endpoints = node.kube_proxy.rules.get((flow.address, flow.port), ())
-        return any(pod.runs for pod in endpoints)
 
     def _report(self, breach: Breach, node: Node, packet: Packet, trip: Trip) -> None:
         """An open connection is reported once, and a Service's new ones once a second."""
@@ -160,25 +108,3 @@ class Invariants:
         now = self._world.now
         self._outcome.violations.append(Violation(now - self._began_at, breach, node.name, service, detail, risk))
         self._world.timeline.append(Line(now, "invariant", f"{breach.invariant}: {detail}"))
-
-
-def _has_speaker(node: Node) -> bool:
-    return node.speaker is not None and not node.speaker.exited
-
-
-def _began_lap(node: Node, packet: Packet, trip: Trip) -> bool:
-    hops_since = len(trip.nodes) - 1 - trip.nodes.index(node)
-    return hops_since > 0 and packet.ttl == RING_TTL - hops_since
-
-
-def _was_recording(node: Node) -> bool:
-    """Return whether the packet that the node has just let in has passed a chain which records connections."""
-    table = node.tables.get("netdev")
-    if table is None:
-        return False
-    return any("update @open" in rule for chain in table.trace for rule in table.rules.chains[chain])
-
-
-def _recognises(node: Node, packet: Packet) -> bool:
-    table = node.tables.get("netdev")
-    return table is not None and any(table.contains(name, packet.fingerprint) for name in SETS)

@@ -23,7 +23,6 @@ from speaker.decide.world import Link
 from speaker.layer2.host.link_reader import LinkListener
 from speaker.restart import answer_rules
 from speaker.steering import guard_rules
-from speaker.steering.forwarding.rules.connection_sets import SHORT_IDLE_S
 from tests.support.simulated_cluster.kernel_answers import AnswerTable
 from tests.support.simulated_cluster.nftables import Table
 from tests.support.simulated_cluster.node import Node
@@ -116,14 +115,14 @@ class Nft:
     async def check(self, _rules: Ruleset) -> None:
         await self._run_nft()
 
-    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
+    async def load(self, rules: Ruleset) -> None:
         async with self._writing:
             if self._node.quirks.nft_fails:
                 await self._run_nft()
             took_s = self._world.chance(self._node.name, "commit", self._kind.family).uniform(*PROGRAM_S)
             if self._node.kubelet.shutting_down:
                 took_s *= BUSY_HOST_FACTOR
-            commit = self._world.after(took_s, self._commit, rules, partial, self._node.boots)
+            commit = self._world.after(took_s, self._commit, rules, self._node.boots)
             try:
                 await asyncio.sleep(took_s)
             except asyncio.CancelledError:
@@ -131,7 +130,7 @@ class Nft:
                 raise
             self.loaded = bool(rules.chains)
 
-    def _commit(self, rules: Ruleset, is_partial: bool, boots: int) -> None:  # noqa: FBT001 - a callback
+    def _commit(self, rules: Ruleset, boots: int) -> None:
         node = self._node
         family = self._kind.family
         if boots != node.boots:
@@ -142,13 +141,18 @@ class Nft:
             return
         if self._table is None:
             node.tables[family] = Table(self._kind, self._world, self._world.chance(node.name, "numgen"))
-        self._table.commit(rules, partial=is_partial)
-        self._world.note(f"{node} nft", f"{'extends' if is_partial else 'loads'} the {family} table")
+        self._table.commit(rules)
+        self._world.note(f"{node} nft", f"loads the {family} table")
 
     def renew(self) -> bool:
         if self.loaded and self._table is not None:
             self._table.renew()
         return not self.loaded or self._table is not None
+
+    def send(self, payload: bytes) -> None:
+        """Only the lap has rules for a datagram."""
+        if self._table is not None:
+            self._table.update("unsettled", int.from_bytes(payload))
 
     async def listing(self) -> str:
         await self._run_nft()
@@ -158,36 +162,8 @@ class Nft:
         table = self._table
         return {number for number in numbers if table is not None and table.contains(name, number)}
 
-    async def add(self, name: str, elements: Collection[str]) -> None:
-        async with self._writing:
-            if elements and self._has_set(name):
-                await self._run_nft()
-                for element in elements:
-                    number, _, timeout_s = element.removesuffix("s").partition(" timeout ")
-                    if not self._table.contains(name, int(number)):
-                        self._table.update(name, int(number), int(timeout_s))
-                self._world.changed()
-
-    async def discard(self, name: str, elements: Collection[int]) -> None:
-        async with self._writing:
-            if elements and self._has_set(name):
-                await self._run_nft()
-                for number in elements:
-                    self._table.delete(name, number)
-
-    async def move(self, source: str, target: str, elements: Collection[int]) -> None:
-        async with self._writing:
-            if elements and self._has_set(source) and self._has_set(target):
-                await self._run_nft()
-                for number in elements:
-                    self._table.delete(source, number)
-                    self._table.update(target, number, SHORT_IDLE_S)
-
     def close(self) -> None:
         self.loaded = False
-
-    def _has_set(self, name: str) -> bool:
-        return self.loaded and self._table is not None and self._table.has_set(name)
 
     async def _run_nft(self) -> None:
         await _run_program(self._world, self._node, "nft", self._kind.family)
@@ -262,9 +238,6 @@ class Conntrack:
             if flow.protocol == "tcp" and endpoint != flow.address:
                 translations.add(Translation(str(flow.address), flow.port, str(endpoint)))
         return translations
-
-    async def delete_closed(self, _addresses: Collection[IPAddress]) -> None:
-        await self.check()
 
     async def delete_flows(self, doomed: Collection[FlowGroup]) -> None:
         await self.check()

@@ -1,11 +1,12 @@
 """Runs the speaker's nftables rules on a packet. It reads their text, so the rules are tested and not what was meant by them.
 
 It knows only the expressions that the speaker writes, and rejects any other. Packets are whole TCP segments and UDP datagrams
-without a VLAN tag. tests/interop/test_steering_rules.py has the real kernel, also with fragments and ICMP errors.
+without a VLAN tag. tests/interop/test_lap.py has the real kernel, also with fragments and ICMP errors.
 """
 
 from __future__ import annotations
 
+import math
 import operator
 import random
 import re
@@ -29,35 +30,42 @@ class Packet:
     Rules compare the IPs as numbers, which hash much faster.
     """
 
-    __slots__ = ("_fingerprint", "daddr", "flag", "flow", "mac", "priority", "saddr", "ttl", "version")
+    __slots__ = ("copy", "daddr", "flag", "flow", "interface", "is_known", "priority", "saddr", "sender", "ttl", "version")
 
     def __init__(self, flow: Flow) -> None:
         self.flow = flow
         self.version = flow.address.version
         self.saddr = int(flow.client)
         self.daddr = int(flow.address)
-        self._fingerprint: int | None = None
 
     def reset(self, flag: str) -> Packet:
         """Make this the next packet of its flow."""
         self.flag = flag
         self.ttl = CLIENT_TTL
-        self.priority = 0
-        self.mac = b""
+        self.arrive("", b"", is_known=False)
         return self
 
-    @property
-    def fingerprint(self) -> int:
-        if self._fingerprint is None:
-            self._fingerprint = self.flow.fingerprint
-        return self._fingerprint
+    def arrive(self, interface: str, sender: bytes, *, is_known: bool) -> None:
+        """Bring it to a node, from a source MAC address. `is_known` says whether conntrack has its connection there."""
+        self.interface = interface
+        self.sender = sender
+        self.is_known = is_known
+        self.priority = 0
+        self.copy: Copy | None = None
+
+
+class Copy(NamedTuple):
+    """What `dup` has sent."""
+
+    gateway: IPAddress
+    ttl: int
 
 
 class Verdict(NamedTuple):
-    """`to` is the end of the tunnel for `fwd`, and the Pod's IP for `dnat`."""
+    """`to` is the Pod's IP for `dnat`."""
 
     action: str
-    to: IPAddress | bytes | None = None
+    to: IPAddress | None = None
 
 
 ACCEPT: Final = Verdict("accept")
@@ -71,37 +79,32 @@ class Table:
     def __init__(self, kind: Kind, world: World, chance: random.Random) -> None:
         self.kind = kind
         self.rules = Ruleset()
-        self.counted = 0
         self.chance = chance
         self.maps: dict[str, dict[str, str]] = {}
-        self.trace: list[str] = []
-        """The chains that the last packet has entered."""
+        self.found: dict[Packet, tuple[int, float]] = {}
+        """The map `found`: each flow's node, and when it expires."""
         self._world = world
-        self._sets: dict[str, dict[int, float]] = {"lease": {}}
+        self._sets: dict[str, dict[object, float]] = {"lease": {}}
         """When each element expires."""
         self._timeouts_s: dict[str, float] = {"lease": kind.lease_s}
         self._leases = ("lease",)
         self._hooked: dict[str, list[str]] = {}
         self._compiled: dict[str, list[list[Step]]] = {}
 
-    def commit(self, rules: Ruleset, *, partial: bool) -> None:
-        """Do what the script of ruleset.py does: sets keep their elements, and a partial one deletes nothing."""
-        if partial:
-            before = self.rules
-            chains = {**before.chains, **rules.chains}
-            self.rules = Ruleset(chains, {**before.hooks, **rules.hooks}, {**before.sets, **rules.sets})
-        else:
-            self.rules = Ruleset(rules.chains, rules.hooks, rules.sets)
-            self.maps = {name: self.maps[name] for name in rules.constant if name in self.maps}
-            self.counted = 0
-        for name in rules.maps:
-            if name not in self.maps:
-                self.maps[name] = dict(element.split(" : ") for element in rules.elements[name])
-        self._sets = {name: self._sets.get(name, {}) for name in (*self.rules.sets, *rules.leases, "lease")}
+    def commit(self, rules: Ruleset) -> None:
+        """Do what the script of ruleset.py does: sets keep their elements unless they are refilled."""
+        self.rules = Ruleset(rules.chains, rules.hooks, rules.sets)
+        self.maps = {name: self.maps[name] for name in rules.constant if name in self.maps}
+        for name in rules.maps.keys() - self.maps.keys():
+            self.maps[name] = dict(element.split(" : ") for element in rules.elements.get(name, ()))
+        self._sets = {name: self._sets.get(name, {}) for name in (*rules.sets, *rules.leases, "lease")}
+        for name in rules.refilled:
+            self._sets[name] = dict.fromkeys(map(int, rules.elements[name]), math.inf)
         self._leases = (*rules.leases, "lease")
         self._timeouts_s |= rules.leases
-        for name, declaration in rules.sets.items():
-            self._timeouts_s[name] = int(re.search(r"timeout (\d+)s", declaration)[1])
+        for name, declaration in (*rules.sets.items(), *rules.maps.items()):
+            if timeout := re.search(r"timeout (\d+)([sm])", declaration):
+                self._timeouts_s[name] = int(timeout[1]) * (60 if timeout[2] == "m" else 1)
         self._hooked = {}
         self._compiled = {}
         self.renew()
@@ -111,23 +114,27 @@ class Table:
             self.update(name, 0)
 
     def listing(self) -> str:
-        return ruleset.script(self.kind, Outline(), self.rules).replace(" counter", f" counter packets {self.counted}")
+        return ruleset.script(self.kind, Outline(), self.rules)
 
-    def contains(self, name: str, element: int) -> bool:
+    def contains(self, name: str, element: object) -> bool:
         return name in self._sets and self._sets[name].get(element, 0) > self._world.now
 
-    def update(self, name: str, element: int, timeout_s: float | None = None) -> None:
-        self._sets[name][element] = self._world.now + (timeout_s or self._timeouts_s[name])
+    def update(self, name: str, element: object) -> None:
+        self._sets[name][element] = self._world.now + self._timeouts_s[name]
 
-    def delete(self, name: str, element: int) -> None:
-        self._sets[name].pop(element, None)
+    def expire(self, name: str) -> None:
+        self._sets.get(name, {}).clear()
 
-    def has_set(self, name: str) -> bool:
-        return name in self._sets
+    def found_at(self, packet: Packet) -> int | None:
+        node, expires_at = self.found.get(packet, (None, 0))
+        return node if expires_at > self._world.now else None
+
+    def remember(self, packet: Packet) -> None:
+        """An update of a map's element renews it, and keeps its value."""
+        self.found[packet] = (self.found_at(packet) or packet.priority, self._world.now + self._timeouts_s["found"])
 
     def run(self, hook: str, packet: Packet) -> Verdict:
         """Run the base chains whose hook contains a text, in the order of their priorities."""
-        self.trace.clear()
         if hook not in self._hooked:
             hooks = self.rules.hooks
             chains = [chain for chain in hooks if hook in hooks[chain]]
@@ -139,7 +146,6 @@ class Table:
         return ACCEPT
 
     def run_chain(self, chain: str, packet: Packet) -> Verdict:
-        self.trace.append(chain)
         if chain not in self._compiled:
             rules = map(_compile, self.rules.chains[chain])
             self._compiled[chain] = [steps for steps in rules if _never not in steps]
@@ -158,10 +164,11 @@ Step = Callable[[Packet, Table], Verdict | bool | None]
 
 _EXPRESSIONS: list[tuple[re.Pattern[str], Callable[..., Step]]] = []
 _SET: Final = r"\{([^}]*)\}"
-_FINGERPRINT: Final = r"jhash ip6? saddr \. ip6? daddr \. th sport \. th dport mod \d+ seed \d+"
+_FLOW: Final = r"jhash ip6? saddr \. ip6? daddr \. th sport \. th dport mod \d+ seed \d+"
+_IP_HASH: Final = r"jhash ip6? daddr mod \d+ seed \d+"
 _FRONTEND: Final = r"ip6? daddr \. meta l4proto \. th dport"
 _TTL: Final = "(?:ip ttl|ip6 hoplimit)"
-_COMPARISONS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, None: operator.eq}
+_COMPARISONS: Final = {"<": operator.lt, "!=": operator.ne, ">=": operator.ge, None: operator.eq}
 
 
 @lru_cache(maxsize=1 << 13)
@@ -188,10 +195,6 @@ def _elements(text: str) -> Iterable[str]:
     return (element.strip() for element in text.split(","))
 
 
-def _mac(text: str) -> bytes:
-    return bytes.fromhex(text.replace(":", ""))
-
-
 _address = cache(ip_address)
 _text_of = cache(str)
 
@@ -207,8 +210,8 @@ def _never(_packet: Packet, _table: Table) -> bool:
     return False
 
 
-@_expression(r"(?:ip frag-off|frag frag-off|icmp type|icmpv6 type|vlan id) .*")
-def _fragment_error_or_tag() -> Step:
+@_expression(r"(?:icmp type|icmpv6 type|ct state untracked|ct state invalid|ct direction reply|meta iifkind) .*")
+def _not_modelled() -> Step:
     return _never
 
 
@@ -217,16 +220,39 @@ def _lease_is_over(name: str) -> Step:
     return lambda _, table: not table.contains(name, 0)
 
 
-@_expression(r"ether daddr ([\da-f:]{17})")
-def _destination_mac(text: str) -> Step:
-    mac = _mac(text)
-    return lambda packet, _: packet.mac == mac
+@_expression(r"iifname (!= )?(?:\{([^}]*)\}|(\S+))")
+def _arrived_on(negated: str | None, elements: str | None, name: str | None) -> Step:
+    names = {text.strip('"') for text in _elements(elements or name)}
+    wanted = not negated
+    return lambda packet, _: (packet.interface in names) is wanted
+
+
+@_expression(r"ct status (?:confirmed|assured)")
+def _is_known() -> Step:
+    return lambda packet, _: packet.is_known
+
+
+@_expression(r"udp dport (\d+)")
+def _udp_port(port: str) -> Step:
+    return lambda packet, _: packet.flow.protocol == "udp" and packet.flow.port == int(port)
 
 
 @_expression(r"(?:ether type|meta protocol) (ip6?)")
 def _family(name: str) -> Step:
     version = 4 if name == "ip" else 6
     return lambda packet, _: packet.version == version
+
+
+@_expression(r"ip6? daddr \{([^}]*-[^}]*)\}")
+def _destination_between(elements: str) -> Step:
+    spans = [[int(_address(text)) for text in span.split("-")] for span in _elements(elements)]
+    return lambda packet, _: any(first <= packet.daddr <= last for first, last in spans)
+
+
+@_expression(r"ip6? (saddr|daddr) @(\w+)")
+def _address_in_set(field: str, name: str) -> Step:
+    read = operator.attrgetter(field)
+    return lambda packet, table: table.contains(name, read(packet))
 
 
 @_expression(r"ip6? saddr \{([^}]*/[^}]*)\}")
@@ -266,10 +292,9 @@ def _port_in(elements: str) -> Step:
     return lambda packet, _: packet.flow.port in ports
 
 
-@_expression(r"tcp flags & \((?:(syn) \| ack\) == syn|fin \| (rst)\) != 0)")
-def _flag(syn: str | None, rst: str | None) -> Step:
-    flag = syn or rst
-    return lambda packet, _: packet.flag == flag
+@_expression(r"tcp flags & \(syn \| ack\) == syn")
+def _is_syn() -> Step:
+    return lambda packet, _: packet.flag == "syn"
 
 
 @_expression(rf"{_TTL} (\d+)-(\d+)")
@@ -278,17 +303,17 @@ def _ttl_between(low: str, high: str) -> Step:
     return lambda packet, _: packet.ttl in ttls
 
 
-@_expression(rf"{_TTL} {_SET}")
-def _ttl_in(elements: str) -> Step:
-    ttls = frozenset(map(int, _elements(elements)))
-    return lambda packet, _: packet.ttl in ttls
-
-
-@_expression(rf"{_TTL} (?:([<>]=?) )?(\d+)")
+@_expression(rf"{_TTL} (?:(<|>=|!=) )?(\d+)")
 def _ttl_compares(comparison: str | None, text: str) -> Step:
     compare = _COMPARISONS[comparison]
     ttl = int(text)
     return lambda packet, _: compare(packet.ttl, ttl)
+
+
+@_expression(r"meta priority (!= )?@(\w+)")
+def _priority_in(negated: str | None, name: str) -> Step:
+    wanted = not negated
+    return lambda packet, table: table.contains(name, packet.priority) is wanted
 
 
 @_expression(r"meta priority (\d+)")
@@ -297,9 +322,14 @@ def _priority_is(text: str) -> Step:
     return lambda packet, _: packet.priority == priority
 
 
-@_expression(rf"{_FINGERPRINT} @(\w+)")
-def _fingerprint_in(name: str) -> Step:
-    return lambda packet, table: table.contains(name, packet.fingerprint)
+@_expression(rf"{_FLOW} @(\w+)")
+def _flow_in(name: str) -> Step:
+    return lambda packet, table: table.contains(name, packet)
+
+
+@_expression(rf"{_IP_HASH} != @(\w+)")
+def _ip_not_in(name: str) -> Step:
+    return lambda packet, table: not table.contains(name, packet.daddr)
 
 
 @_expression(r"numgen random mod (\d+) 0")
@@ -310,28 +340,43 @@ def _one_in(text: str) -> Step:
 # Statements.
 
 
-@_expression(r"counter")
-def _counter() -> Step:
-    def count(_: Packet, table: Table) -> None:
-        table.counted += 1
-
-    return count
-
-
-@_expression(r"meta mark set meta mark \| 0x4000")
+@_expression(
+    r"(?:meta mark set (?:meta mark \| 0x4000|0)|@th,16,16 set \S+ \^ 0xffff|meta pkttype host|limit rate .*? packets)"
+)
 def _without_effect_here() -> Step:
     return lambda *_: None
 
 
-@_expression(rf"update @(\w+) \{{ {_FINGERPRINT}(?: timeout (\d+)(m?s))? \}}")
-def _update(name: str, timeout: str | None, unit: str | None) -> Step:
-    timeout_s = timeout and int(timeout) / (1000 if unit == "ms" else 1)
-    return lambda packet, table: table.update(name, packet.fingerprint, timeout_s)
+@_expression(rf"update @found \{{ {_FLOW} : meta priority \}}")
+def _remember() -> Step:
+    return lambda packet, table: table.remember(packet)
 
 
-@_expression(rf"delete @(\w+) \{{ {_FINGERPRINT} \}}")
-def _delete(name: str) -> Step:
-    return lambda packet, table: table.delete(name, packet.fingerprint)
+@_expression(rf"delete @found \{{ {_FLOW} : meta priority \}}")
+def _forget() -> Step:
+    def forget(packet: Packet, table: Table) -> None:
+        table.found.pop(packet, None)
+
+    return forget
+
+
+@_expression(rf"(?:add|update) @(\w+) \{{ (?:({_FLOW})|({_IP_HASH})|(meta priority)|meta mark & 0) \}}")
+def _update(name: str, flow: str | None, ip: str | None, priority: str | None) -> Step:
+    def update(packet: Packet, table: Table) -> None:
+        table.update(name, packet if flow else packet.daddr if ip else packet.priority if priority else 0)
+
+    return update
+
+
+@_expression(r'dup to meta priority map @(\w+) device "\S+"')
+def _send_copy(name: str) -> Step:
+    def send_copy(packet: Packet, table: Table) -> bool:
+        gateway = table.maps[name].get(str(packet.priority))
+        if gateway is not None:
+            packet.copy = Copy(_address(gateway), packet.ttl - 1)
+        return gateway is not None
+
+    return send_copy
 
 
 @_expression(rf"(?:({_TTL})|meta priority) set (\d+)")
@@ -339,12 +384,6 @@ def _set_number(is_ttl: str | None, text: str) -> Step:
     field = "ttl" if is_ttl else "priority"
     number = int(text)
     return lambda packet, _: setattr(packet, field, number)
-
-
-@_expression(r"ether daddr set (\S+)")
-def _set_destination_mac(text: str) -> Step:
-    mac = _mac(text)
-    return lambda packet, _: setattr(packet, "mac", mac)
 
 
 @cache
@@ -364,13 +403,35 @@ def _set_priority_from_byte(byte: str, seed: str) -> Step:
     return set_priority
 
 
-@_expression(r"meta priority set meta priority map @(\S+)")
-def _set_priority_from_map(name: str) -> Step:
+@_expression(r"meta priority set (?:meta priority|(ether saddr)) map @(\S+)")
+def _set_priority_from_map(by_sender: str | None, name: str) -> Step:
     def look_up(packet: Packet, table: Table) -> bool:
-        value = table.maps[name].get(str(packet.priority))
+        value = table.maps[name].get(packet.sender.hex(":") if by_sender else str(packet.priority))
         if value is not None:
             packet.priority = int(value)
         return value is not None
+
+    return look_up
+
+
+@_expression(r"meta priority set ip6? daddr map @(\S+)")
+def _set_priority_by_ip(name: str) -> Step:
+    def look_up(packet: Packet, table: Table) -> bool:
+        value = table.maps[name].get(_text_of(packet.flow.address))
+        if value is not None:
+            packet.priority = int(value)
+        return value is not None
+
+    return look_up
+
+
+@_expression(rf"meta priority set {_FLOW} map @found")
+def _set_priority_from_found() -> Step:
+    def look_up(packet: Packet, table: Table) -> bool:
+        node = table.found_at(packet)
+        if node is not None:
+            packet.priority = node
+        return node is not None
 
     return look_up
 
@@ -396,11 +457,6 @@ def _jump(chain: str) -> Step:
         return None if verdict is RETURN else verdict
 
     return jump
-
-
-@_expression(r'fwd to "\S+"')
-def _forward_frame() -> Step:
-    return lambda packet, _: Verdict("fwd", packet.mac)
 
 
 @_expression(rf"dnat ip6? to {_FRONTEND} map @(\S+)")

@@ -53,6 +53,8 @@ class Quirks:
     return_route: ReturnRoute = ReturnRoute.USABLE
     blocks_tunnel: bool = False
     """Whether a firewall drops what comes to the tunnel's port."""
+    denies_outgoing: bool = False
+    """Whether a firewall drops what the lap's rules send."""
     lacks_vxlan: bool = False
     nft_fails: bool = False
     takes_in_tc: bool = False

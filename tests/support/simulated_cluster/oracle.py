@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from lab.harness.traffic import INTERVAL_S
-from tests.support.losses.allowed_losses import BAD_LINKS, IDLE_MAX_S, NO_POD, Cell, Disruption, Traffic, limit_of
+from tests.support.losses.allowed_losses import BAD_LINKS, NO_POD, Cell, Disruption, Traffic, limit_of
 from tests.support.simulated_cluster import story
 from tests.support.simulated_cluster.clients import GIVE_UP_S
 from tests.support.simulated_cluster.outcome import Breach, Break, Failure, Finding, Outcome, Step, Violation
@@ -25,8 +25,6 @@ OUTAGE_GAP_S: Final = 3.0
 _CUTS_NODE_OFF: Final = frozenset({Disruption.DEAD_LINK, Disruption.DEAD_SECOND_LINK, Disruption.ONE_WAY_LINK, *BAD_LINKS})
 _NEVER_ALLOWED: Final = frozenset(
     {
-        Breach.DOES_NOT_RECORD,
-        Breach.RECORDS_OWN_CLIENT,
         Breach.REDIRECTS_TO_OTHER,
         Breach.REDIRECTS_REUSED_IP,
         Breach.REDIRECTS_STRANGER,
@@ -128,10 +126,6 @@ def _may_break(broken: Break, step: Step) -> bool:
     match step.event:
         case story.TogglePolicy():
             return broken.protocol == "udp" and broken.node != broken.pod_node
-        case story.ToggleDirect(host=host):
-            return cell.bgp and not cell.route_failover and broken.service.endswith(f"-{host}")
-        case story.Idle():
-            return step.length_s >= IDLE_MAX_S
     return False
 
 

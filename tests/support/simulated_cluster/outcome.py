@@ -49,12 +49,9 @@ class Break:
 class Breach(Enum):
     """The ways in which a node can violate an invariant of traffic steering."""
 
-    DEAD_END = "Safe next hop", "is passed a packet that it neither serves nor passes on"
-    DROPS = "Safe next hop", "drops a packet"
-    PASSES_OWN = "Own connections", "passes on a packet of a connection that it serves"
-    DOES_NOT_RECORD = "Own connections", "serves a connection that stays out of its sets"
-    RECORDS_OWN_CLIENT = "Own connections", "has a connection of its own client in its sets"
-    TURNS_AWAY = "Outdated rules", "has no speaker, and passes a new connection to a node that cannot serve it"
+    MISSES = "Complete lap", "ends a lap without asking the node that has the connection"
+    PASSES_OWN = "Complete lap", "ends a lap in which the node that has the connection has denied it"
+    DROPS = "No drops", "drops a packet"
     REDIRECTS_TO_OTHER = "Narrow redirects", "redirects a connection to a Pod that no other can replace"
     REDIRECTS_REUSED_IP = "Narrow redirects", "redirects a connection to an IP that a Pod of another workload has got"
     REDIRECTS_STRANGER = "Narrow redirects", "redirects a connection from a Pod that is no endpoint of a LoadBalancer Service"

@@ -44,6 +44,9 @@ class Stage:
         assert await self.settle(), "the cluster did not start"
         await asyncio.sleep(WARM_UP_S)
         await self._wait_until_quiet()
+        for node in self.cluster.nodes.values():  # A story begins in a cluster that has been quiet for long.
+            for table in node.tables.values():
+                table.expire("unsettled")
         self.began_at = self.world.now
         self.clients.observer = Meter(self.cluster, self.outcome)
         self.cluster.packet_path.watcher = Invariants(self.cluster, self.outcome)

@@ -8,8 +8,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from config.model import IPAddress
+from metallb_py.kernel.netfilter.flows import Flow
+from metallb_py.kernel.packets.ip import FOREIGN
 from speaker.steering.forwarding.tunnel.layout import Layout
+from speaker.steering.forwarding.tunnel.messages import Message
 from speaker.steering.forwarding.tunnel.rules import DELIVERY
+from speaker.steering.forwarding.tunnel.state import DEVICE, gateway_of, sender_of
+from tests.support.simulated_cluster.nftables import ACCEPT, Packet, Verdict
 from tests.support.simulated_cluster.plan import FIRST, SECOND, Network
 from tests.support.simulated_cluster.switch import FRAME_S, Switch
 
@@ -32,8 +37,8 @@ class End:
 
     def network_for(self, address: IPAddress) -> Network | None:
         """Return the network on whose interface an IP's packets come out, if they do."""
-        link = next((link for span, link in self.layout.arrivals if address in span), None)
-        return {FIRST.interface: FIRST, SECOND.interface: SECOND}[link.name] if link and link.carrier else None
+        link = next((link for span, link in self.layout.arrivals if address in span and link.carrier), None)
+        return {FIRST.interface: FIRST, SECOND.interface: SECOND}[link.name] if link else None
 
 
 def addressee(switch: Switch, sender: Node, mac: bytes) -> Node | None:
@@ -47,6 +52,19 @@ def accepts(node: Node, sender: Node, mac: bytes, now: float) -> bool:
     if end is None or FIRST.address(sender.name, end.layout.ip.version) not in end.layout.peers.values():
         return False
     return end.layout.mac == mac and now < end.expires_at and not node.quirks.blocks_tunnel
+
+
+def run_rules(node: Node, packet: Packet) -> Verdict:
+    """Run the lap's rules on a packet that has arrived. Afterwards, `packet.copy` has what they have sent."""
+    table = node.tables.get("ip" if packet.version == 4 else "ip6")
+    return ACCEPT if table is None else table.run("hook prerouting", packet)
+
+
+def mac_for(sender: Node, gateway: IPAddress) -> bytes | None:
+    """Return the end to which a node's kernel sends a copy, unless its firewall drops that."""
+    if sender.tunnel is None or sender.quirks.denies_outgoing:
+        return None
+    return next((mac for mac in sender.tunnel.layout.peers if gateway_of(mac, gateway.version) == gateway), None)
 
 
 class Device:
@@ -76,20 +94,28 @@ class Device:
 
     def ask(self, peer: bytes) -> None:
         self._node.tunnel_tests += 1
-        self._send(self._node, peer, lambda node, sender: self._send(node, sender, _take_answer))
+        if self._node.tunnel is not None:
+            self._send(self._node, peer, Message.TEST, sorted(self._node.tunnel.layout.versions))
 
-    def answer(self, peer: bytes) -> None:
-        self._send(self._node, peer, _take_answer)
-
-    def _send(self, sender: Node, mac: bytes, receive: Callable[[Node, bytes], None]) -> None:
+    def _send(self, sender: Node, mac: bytes, ttl: int, versions: list[int]) -> None:
+        """The tests of both IP versions travel together."""
         switch = self._place.switch
         world = self._place.world
         node = addressee(switch, sender, mac)
 
         def arrive(source: bytes) -> None:
             has_arrived = switch.passes(sender, node) and not switch.loses(sender, node, "tunnel")
-            if has_arrived and accepts(node, sender, mac, world.now):
-                receive(node, source)
+            if not has_arrived or not accepts(node, sender, mac, world.now):
+                return
+            if ttl <= Message.TEST_PASSED:
+                node.tunnel.answered(source)
+            packets = [Packet(Flow("udp", "", FOREIGN[version], 0, FOREIGN[version], 0)).reset("") for version in versions]
+            for packet in packets:
+                packet.ttl = ttl
+                packet.arrive(DEVICE, sender_of(source), is_known=False)
+                run_rules(node, packet)
+            if all(packet.copy for packet in packets) and (back := mac_for(node, packet.copy.gateway)):
+                self._send(node, back, packet.copy.ttl, versions)
 
         if node is not None:
             world.after(FRAME_S + sender.delay_s + node.delay_s, arrive, sender.tunnel.layout.mac)
@@ -97,7 +123,3 @@ class Device:
     async def close(self, *, remove: bool) -> None:
         if remove:
             self._node.tunnel = None
-
-
-def _take_answer(node: Node, sender: bytes) -> None:
-    node.tunnel.answered(sender)

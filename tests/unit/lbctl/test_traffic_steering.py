@@ -103,10 +103,22 @@ def test_without_shares_the_obstacle_is_named() -> None:
 
 
 def test_explain_shows_steering_of_the_owner() -> None:
-    report = {"avoided": {"n3": "does not respond"}, "skipped": {"a/b": "it has sessionAffinity"}, "forwarded": {IP: {"n2": 7}}}
-    skipped, forwarded = steering.service_notes("a/b", [IP], ["n1"], facts(n1=report, n2=report))
+    report = {"avoided": {"n3": "does not respond"}, "skipped": {"a/b": "it has sessionAffinity"}}
+    (skipped,) = steering.service_notes("a/b", [IP], ["n1"], facts(n1=report, n2=report))
     assert "sessionAffinity" in skipped
-    assert f"7 open connections for {IP} to n2" in forwarded
+
+
+@pytest.mark.parametrize("counter", ["n2", "n1"], ids=["the draining node", "the announcing node of 0.15.0"])
+def test_explain_and_maintenance_show_the_connections_that_a_node_drains(counter) -> None:
+    counted = facts(**{"n1": {}, "n2": {}, counter: {"forwarded": {IP: {"n2": 7}, "192.0.2.11": {"n2": 1}}}})
+    assert list(steering.service_notes("a/b", [IP], ["n1"], counted)) == [f"7 open connections for {IP} are forwarded to n2"]
+    assert steering.forwarded_to("n2", counted) == 8
+    assert steering.forwarded_to("n1", counted) == 0
+
+
+def test_maintenance_has_no_count_without_the_nodes_own_speaker() -> None:
+    assert steering.forwarded_to("n2", facts(n1={})) is None
+    assert steering.forwarded_to("n2", facts(n1={}, n2={"forwarded": {IP: {"n2": None}}})) is None
 
 
 def test_maintenance_counts_only_when_every_owner_has_a_count() -> None:

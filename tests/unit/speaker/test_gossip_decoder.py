@@ -15,7 +15,6 @@ from speaker.gossip.messages import (
     StickyMessage,
     Vote,
 )
-from speaker.gossip.ring_messages import RingAnswer, RingQuery
 from speaker.gossip_decoder import INFO_LENGTH_MAX, decode
 from speaker.health.reports.messages import LinkQuery, ProbeFailed
 
@@ -34,8 +33,6 @@ def tagged(kind, fields):
         (tagged("host-vote/v1", '"voter":"a","node":"b","host":"alive"'), Vote("a", "b", HostState.ALIVE)),
         (tagged("workloads-query/v2", '"node":"a","services":["default/web"]'), SamplesQuery("a", ["default/web"])),
         (tagged("workloads/v2", '"samples":{}'), SamplesAnswer({})),
-        (tagged("connections-query/v1", '"node":"a","addresses":["192.0.2.1"]'), RingQuery("a", ("192.0.2.1",))),
-        (tagged("connections/v1", '"node":"a","connections":{},"buckets":{}'), RingAnswer("a", {}, {})),
         (b'["a",{"type":"link-query/v1","window_s":5,"loses_pings":false}]', ("a", LinkQuery(5, loses_pings=False))),
         (
             b'["a",{"type":"probe-failed/v1","fault":["NotForwarding","","",false],"until_passed":true}]',
@@ -59,7 +56,8 @@ def test_each_kind_of_message_of_the_previous_release_is_read(payload, message):
         tagged("v2", '"node":"a","macs":[]'),
         tagged("v1", '"node":7,"macs":[]'),
         tagged("workloads/v2", '"node":"a"'),
-        tagged("connections/v1", '"node":"a","connections":{},"buckets":{},"absent":{"b":{"web":"0"}}'),
+        tagged("connections-query/v1", '"node":"a","addresses":["192.0.2.1"]'),  # A speaker of 0.15.0 sends these two.
+        tagged("connections/v1", '"node":"a","connections":{},"buckets":{}'),
         pytest.param(tagged("v1", f'"node":"a","macs":[],"lost":["{"b" * INFO_LENGTH_MAX}"]'), id="too long"),
     ],
 )

@@ -31,6 +31,7 @@ from lab.network.topology import CLIENT, FIRST_POOL_OFFSET
 from lab.paths import LabError, Paths
 from lab.waiting import until
 from speaker.decide.direct_return import DIRECT_RETURN
+from speaker.steering.forwarding.lap.rules import NAME as LAP_TABLE
 
 DOWNLOAD: Final = downloads.for_lab
 MEASURED: Final = "n1"
@@ -101,8 +102,10 @@ def _compare(stage: Stage, seconds: float) -> list[str]:
 
 
 def _forwards(stage: Stage) -> bool:
-    """Return whether the measured node has rules that pass packets to another node."""
-    return "fwd " in stage.execute(MEASURED, "nft", "--terse", "list", "table", "netdev", "metallb-py").stdout
+    """Return whether the measured node passes packets to another node: it has shares, or has found a connection there."""
+    if "jump serve" in stage.execute(MEASURED, "nft", "--terse", "list", "table", "ip", LAP_TABLE).stdout:
+        return True
+    return "elements" in stage.execute(MEASURED, "nft", "list", "map", "ip", LAP_TABLE, "found").stdout
 
 
 def _packet_sockets(stage: Stage) -> int:
@@ -136,6 +139,8 @@ async def _service_of(stage: Stage, case: str) -> AsyncIterator[None]:
         connection = socket.socket()
     with connection:
         connection.connect((address, 80))
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)  # Only a packet makes a node look for a connection.
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
         if case == "after-move":
             _announce_from(stage, [MEASURED])  # The peer drains for as long as it has the connection.
         await until(lambda: _forwards(stage) == (case in FORWARDING), f"the rules of the case {case}")

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from functools import partial
+from typing import Final, cast
 
 from config.model import InterfaceName, IPAddress
 from lab.bench.scale.dimensions.inputs import ME, ROUTER, interface_of
-from metallb_py.kernel.host import LINUX
+from metallb_py.kernel.host import LINUX, Routing
 from metallb_py.kernel.local_http import Response
 from metallb_py.kernel.netfilter import ruleset
 from metallb_py.kernel.netfilter.flows import Flow, FlowGroup, Translation
 from metallb_py.kernel.netfilter.ruleset import Kind, Outline, Ruleset
+from metallb_py.kernel.netlink.routing import ReturnRoute
 from metallb_py.kube.client import KubeClient
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.decide.world import Link
@@ -22,6 +24,7 @@ from speaker.edges import Edges, linux_edges
 from speaker.health.service_proxy.proxy_client import ProxyClient
 from speaker.layer2.host.link_reader import LinkListener
 from speaker.settings import Settings
+from speaker.steering.forwarding.tunnel.layout import Layout
 
 _ETH0: Final = Link(2, InterfaceName("eth0"), mac=bytes.fromhex("020000000001"))
 
@@ -64,13 +67,16 @@ class _Table:
     async def check(self, rules: Ruleset) -> None:
         pass
 
-    async def load(self, rules: Ruleset, *, partial: bool = False) -> None:
-        ruleset.script(self._kind, Outline(), rules, partial=partial)
+    async def load(self, rules: Ruleset) -> None:
+        ruleset.script(self._kind, Outline(), rules)
         await asyncio.sleep(0)
         self.loaded = bool(rules.chains)
 
     def renew(self) -> bool:
         return True
+
+    def send(self, payload: bytes) -> None:
+        pass
 
     async def listing(self) -> str:
         return ""
@@ -79,9 +85,6 @@ class _Table:
         return set()
 
     async def add(self, name: str, elements: Collection[object]) -> None:
-        pass
-
-    async def move(self, source: str, target: str, elements: Collection[object]) -> None:
         pass
 
     async def discard(self, name: str, elements: Collection[object]) -> None:
@@ -101,10 +104,33 @@ class _Conntrack:
     async def translations(self) -> set[Translation]:
         return set()
 
-    async def delete_closed(self, addresses: Collection[IPAddress]) -> None:
+    async def delete_flows(self, doomed: Collection[FlowGroup]) -> None:
         pass
 
-    async def delete_flows(self, doomed: Collection[FlowGroup]) -> None:
+
+class _Routing:
+    async def return_route(self, client: IPAddress, *, in_doubt: bool = False) -> ReturnRoute:
+        return ReturnRoute.USABLE
+
+
+class _Tunnel:
+    """Every other end passes its test at once, unless it is among the `dead_ends`."""
+
+    def __init__(self, dead_ends: Container[bytes], answered: Callable[[bytes], None]) -> None:
+        self._dead_ends = dead_ends
+        self._answered = answered
+
+    async def configure(self, layout: Layout) -> int:
+        return _ETH0.index + 1
+
+    def renew(self) -> bool:
+        return True
+
+    def ask(self, peer: bytes) -> None:
+        if peer not in self._dead_ends:
+            asyncio.get_running_loop().call_soon(self._answered, peer)
+
+    async def close(self, *, remove: bool) -> None:
         pass
 
 
@@ -112,13 +138,15 @@ async def _ask_kube_proxy(*_: object) -> Response:
     return Response(200, b'{"nodeEligible": true, "masqueradeAll": false, "clusterCIDR": "10.244.0.0/16"}')
 
 
-def edges_without_io(settings: Settings, client: KubeClient) -> Edges:
+def edges_without_io(settings: Settings, client: KubeClient, dead_ends: Container[bytes]) -> Edges:
     """Replace the edges that the reconcile loop and traffic steering use. Tasks that need others must not run."""
-    kernel = replace(LINUX, open_table=_Table, conntrack=_Conntrack(), interfaces=list)
+    routing = cast("Routing", _Routing())
+    kernel = replace(LINUX, open_table=_Table, conntrack=_Conntrack(), routing=routing, interfaces=list)
     return replace(
         linux_edges(settings, client),
         kube_proxy=ProxyClient(_ask_kube_proxy),
         links=_Links(),
         kernel=kernel,
         packet_socket=_PacketSocket,
+        tunnel=partial(_Tunnel, dead_ends),
     )

@@ -17,7 +17,7 @@ import msgspec
 
 from config.model import NodeName
 from lab.bench.scale.dimensions import inputs
-from lab.bench.scale.dimensions.daemons import AnsweredSpeaker, Controller, Daemon, Speaker
+from lab.bench.scale.dimensions.daemons import Controller, Daemon, Speaker
 from lab.bench.scale.dimensions.inputs import NODES, SURVIVORS, Burst, Dimension
 from lab.bench.scale.dimensions.loop import Meter, MeteredLoop
 from metallb_py.kube.auth import Access, Credentials
@@ -66,7 +66,7 @@ SETUPS: Final = (
     Setup("basic, BGP", True, lambda client: Speaker(client, recommended=False)),
     Setup("default, layer 2", False, lambda client: Speaker(client, recommended=True)),
     Setup("default, BGP", True, lambda client: Speaker(client, recommended=True)),
-    Setup("default, route failover", True, AnsweredSpeaker, route_failover=True),
+    Setup("default, route failover", True, lambda client: Speaker(client, recommended=True), route_failover=True),
 )
 
 

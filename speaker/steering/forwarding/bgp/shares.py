@@ -153,8 +153,6 @@ def _shares(address: IPAddress, inputs: ShareInputs) -> Shares:
         left_out=reasons,
         by_client=any(service.affinity for service in inputs.services),
         absent={node: weights[node] for node in left_out},
-        routed=True,
-        announced=is_announced,
         router_waits=not has_bfd and not has_route_failover,
         survives_rehash=not any(inputs.cluster.health[node].bgp for node in not_forwarding),
     )

@@ -1,5 +1,4 @@
-about: The only node with both Services of an IP gets its link back, and resets connections that another holder has accepted.
-fails_with: 'flapping link: layer 2 connections break'
+about: The only node with both Services of an IP gets its link back. The connections that another node has accepted survive.
 sequential: true
 seed: 5373121
 layout:

@@ -1,5 +1,5 @@
-about: One of two nodes cannot send, after both have rebooted. Two connections with shares break on the other.
-fails_with: 'one-way link: BGP connections break'
+about: One of two nodes cannot send, after both have rebooted. New UDP flows of its share fail for 4.9 s, and not 4.5.
+fails_with: 'one-way link: BGP requests fail'
 sequential: true
 seed: 7100124
 layout:

@@ -1,5 +1,4 @@
-about: With route failover, a node cannot send for some seconds. Its routes return before its rules, and it resets connections.
-fails_with: 'one-way link: BGP connections break'
+about: With route failover, a node cannot send for some seconds. Its routes return at once, and it resets no connection.
 sequential: true
 seed: 9200060
 layout:

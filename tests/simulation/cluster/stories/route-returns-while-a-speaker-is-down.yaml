@@ -1,5 +1,4 @@
-about: A booted node's route returns while another node's speaker is down. The router rehashes a connection to that node, whose old rules reset it.
-fails_with: 'crashed speaker: BGP connections break'
+about: A booted node's route returns while another node's speaker is down. That node's old rules find a rehashed connection.
 sequential: true
 seed: 8310090
 layout:

@@ -1,5 +1,4 @@
-about: A booted node holds a share for some milliseconds as its late kube-proxy starts. Requests fail for 0.1 s.
-fails_with: 'boot with stale endpoints: layer 2 requests fail'
+about: A booted node gets a share just as its late kube-proxy starts, and fails no request.
 sequential: true
 seed: 5373361
 layout:

@@ -1,6 +1,4 @@
-about: With route failover and BFD, a node is cut off for just longer than BFD's detection time. With this seed, requests fail for
-  more than 4 s.
-fails_with: 'dead link: BGP requests fail'
+about: With route failover and BFD, a node is cut off for just longer than BFD's detection time.
 sequential: true
 seed: 4
 layout:

@@ -14,9 +14,12 @@ from metallb_py.kernel.netfilter.flows import Flow
 from tests.support.simulated_cluster.cluster import Service
 from tests.support.simulated_cluster.nftables import Packet
 from tests.support.simulated_cluster.node import Node, Tracked
+from tests.support.simulated_cluster.packet_path import Loss, Trip
 from tests.support.simulated_cluster.scripts.controls import Controls
 
 CLIENT: Final = ip_address("203.0.113.1")
+UDP_CLIENTS: Final = 250
+"""The bucket of a UDP flow follows from its client's IP, so one client's flows would all reach one node."""
 SEND_S: Final = 0.04
 QUIET_SEND_S: Final = 1.0
 """While no model changes, fewer packets save CPU time."""
@@ -31,7 +34,7 @@ class Reset(NamedTuple):
 class Connections:
     """Every open connection keeps sending. `reset` has those that have reached a node which does not have them.
 
-    With `sprays`, a router chooses a next hop for every packet, and otherwise by the client's port.
+    With `sprays`, a router chooses a next hop for every packet, and otherwise by its bucket.
     """
 
     def __init__(self, controls: Controls, *, sprays: bool = False, protocol: str = "tcp", first_port: int = 1024) -> None:
@@ -67,6 +70,11 @@ class Connections:
     def serving(self, service: Service) -> set[str]:
         """Return the names of the nodes that get a Service's new connections."""
         return {str(self._send(self._new_packet(service), "syn")) for _ in range(32)}
+
+    def visited(self, service: Service) -> set[str]:
+        """Return the names of the nodes to which a Service's new connections go through the tunnel, if only to be asked."""
+        trips = [self._follow(self._new_packet(service), "syn") for _ in range(32)]
+        return {node.name for trip in trips for node in trip.nodes[1:]}
 
     def count_on(self, node: Node) -> int:
         return list(self.open.values()).count(node)
@@ -108,21 +116,27 @@ class Connections:
         self.open.pop(packet).conntrack.pop(packet, None)
 
     def _new_packet(self, service: Service) -> Packet:
-        state = "ESTABLISHED" if self._protocol == "tcp" else ""
-        return Packet(Flow(self._protocol, state, CLIENT, next(self._ports), service.addresses[0], service.port))
+        port = next(self._ports)
+        if self._protocol == "tcp":
+            return Packet(Flow("tcp", "ESTABLISHED", CLIENT, port, service.addresses[0], service.port))
+        client = CLIENT + port % UDP_CLIENTS
+        return Packet(Flow("udp", "", client, port, service.addresses[0], service.port))
 
     def _send(self, packet: Packet, flag: str) -> Node | None:
         """Return the node that lets a packet in; None if it is lost."""
+        trip = self._follow(packet, flag)
+        return None if trip.loss else trip.nodes[-1]
+
+    def _follow(self, packet: Packet, flag: str) -> Trip:
         flow = packet.flow
         service = self._services[flow.address]
         first_hops = self._controls.stage.clients.first_hops(service, flow.address)
         if not first_hops:
-            return None
+            return Trip([], Loss.NO_ROUTE if service.pool.router else Loss.NO_ARP_REPLY)
         if self.sprays:
             first = self._world.chance("spray").choice(first_hops)
         else:
             first = first_hops[flow.bucket(by_client=False) % len(first_hops)]
         client = self._cluster.switch.outsiders["client"]
         sent = packet.reset(flag if flow.protocol == "tcp" else "")
-        trip = self._cluster.packet_path.forward(sent, client, first, service.pool.network)
-        return None if trip.loss else trip.nodes[-1]
+        return self._cluster.packet_path.forward(sent, client, first, service.pool.network)

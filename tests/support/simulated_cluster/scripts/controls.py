@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 from speaker.run import Speaker
+from speaker.steering.forwarding.runner import ConnectionForwarding
 from tests.support.simulated_cluster import plan
 from tests.support.simulated_cluster.control_plane import NODES
 from tests.support.simulated_cluster.node import Node
@@ -37,6 +38,11 @@ def speaker_on(node: Node) -> Speaker | None:
     if node.speaker is None or node.speaker.exited:
         return None
     return node.speaker.speaker
+
+
+def forwarding_on(node: Node) -> ConnectionForwarding:
+    """Return the connection forwarding of the speaker that runs on a node now."""
+    return speaker_on(node).steering.steering.forwarding
 
 
 class Controls:

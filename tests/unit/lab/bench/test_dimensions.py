@@ -74,7 +74,7 @@ def test_the_measured_speaker_announces_shares_and_steers(setup):
 
 @contextmanager
 def with_route_failover(nodes, services):
-    """Run a speaker until the drains with which shares begin have ended. Its meter counts calls."""
+    """Run a speaker until its rules are loaded, and yield it with the lap's tables. Its meter counts calls."""
     (burst,) = inputs.more_nodes(services).bursts(nodes, True)
     counters = []
 
@@ -84,25 +84,25 @@ def with_route_failover(nodes, services):
     with measure.running(SETUPS["default, route failover"], calls_so_far) as run:
         run.put(burst)
         run.wait(2 * measure.SETTLE_S)
-        state = run.daemon.speaker.steering.steering.forwarding.forwarder.state
-        assert (len(state.loaded.in_effect), state.review.draining) == (services + 1, {})
+        tables = run.daemon.speaker.steering.steering.forwarding.tables
+        assert sum(bool(history.servers) for history in tables.loaded.ips.values()) == services + 1
         with counting_calls() as counter:
             counters.append(counter)
-            yield run, state
+            yield run, tables
 
 
 def test_with_route_failover_a_changed_service_reviews_only_its_own_ip():
     def calls(services):
-        with with_route_failover(3, services) as (run, state):
-            policies = state.policies
+        with with_route_failover(3, services) as (run, tables):
+            histories = tables.loaded.ips
             same_shares = sum(run.put(inputs.small_service(1, inputs.SURVIVORS)))
-            assert state.policies == policies
+            assert tables.loaded.ips == histories
             local = inputs.local_service(inputs.NODES)
             run.put(local)
             run.wait()
-            policies = state.policies
+            histories = tables.loaded.ips
             new_shares = sum(run.put(inputs.local_service(inputs.SURVIVORS)) + run.wait())
-            assert sum(state.policies[ip] is not policy for ip, policy in policies.items()) == 1
+            assert sum(tables.loaded.ips[ip] != history for ip, history in histories.items()) == 1
             return same_shares, new_shares
 
     few, many = calls(20), calls(220)
@@ -114,12 +114,12 @@ def test_with_route_failover_a_changed_service_reviews_only_its_own_ip():
 @system
 def test_with_route_failover_a_death_costs_each_service_the_same_among_many_nodes():
     def calls(nodes, services):
-        with with_route_failover(nodes, services) as (run, state):
-            held_before = state.placement.rings[inputs.FIRST_IP].held_by(inputs.ME)
+        with with_route_failover(nodes, services) as (run, tables):
+            held_before = tables.loaded.ips[inputs.FIRST_IP].servers.count(inputs.ME)
             turns = run.lose_node([])
-            assert state.placement.rings[inputs.FIRST_IP].held_by(inputs.ME) - held_before
-            assert len({id(rings.map) for rings in state.placement.rings.values()}) == 1
-            assert len(set(map(id, state.loaded.in_effect.values()))) == 1
+            assert tables.loaded.ips[inputs.FIRST_IP].servers.count(inputs.ME) > held_before
+            arrived_together = [history for ip, history in tables.loaded.ips.items() if ip >= inputs.FIRST_IP]
+            assert len(set(map(id, arrived_together))) == 1
             return sum(turns)
 
     def per_service(nodes):

@@ -9,7 +9,6 @@ from prometheus_client import Gauge
 
 from config.model import BgpAdvertisement, Config, Peer
 from speaker.decide.backlog import SERVICES_PER_BATCH
-from speaker.decide.buckets import ALL
 from speaker.decide.health import BgpRestart, Check, Fault, NodeHealth, Restart, Rules, Steers, peer_id
 from speaker.decide.plan import Plan, decide
 from speaker.decide.steering_facts import SteeringFacts, subnet_id
@@ -18,9 +17,7 @@ from speaker.health.reports.report import HealthReport, cluster_health
 from speaker.steering.forwarding.bgp import segment
 from speaker.steering.forwarding.bgp.shares import routed_pool
 from speaker.steering.forwarding.direct_return import BULK_FACTOR, DirectReturn
-from speaker.steering.forwarding.model.rings import Rings
-from speaker.steering.forwarding.routing.ip_links import IpLinks
-from speaker.steering.forwarding.tunnel.layout import unplugged_subnets
+from speaker.steering.forwarding.tunnel.layout import layout_of, unplugged_subnets
 from tests.support.builders_speaker import a_link, a_pool, a_service, a_world, an_advertisement, labelled
 
 RACK = ip_network("10.0.1.0/24")
@@ -164,7 +161,7 @@ def implied(service):
 )
 def test_routed_ip_keeps_its_shares_if_an_l2_advertisement_selects_its_pool(service, selectors):
     snapshot = world(service, config=replace(CONFIG, l2_advertisements=(an_advertisement(services=selectors),)))
-    assert synced(snapshot).shares[IP] == replace(synced(world(service)).shares[IP], announced=True)
+    assert synced(snapshot).shares[IP] == synced(world(service)).shares[IP]
     assert routed_pool(service, snapshot.cluster) == "default"
 
 
@@ -179,7 +176,7 @@ def test_announced_ip_that_no_node_advertises_goes_to_the_nodes_that_serve_all_i
 
 def test_annotated_local_service_without_route_failover_keeps_the_shares_of_layer_2():
     snapshot = world(LOCAL, config=replace(CONFIG, l2_advertisements=(an_advertisement(),)))
-    assert not synced(snapshot).shares[IP].routed
+    assert synced(snapshot).shares[IP].weights == LOCAL.weights
     assert not routed_pool(LOCAL, snapshot.cluster)
 
 
@@ -194,15 +191,22 @@ def test_announced_ip_in_a_subnet_of_some_nodes_is_routed_only_if_a_router_is_th
 
 def test_annotated_local_service_keeps_the_shares_of_layer_2_if_route_failover_has_no_router():
     config = replace(CONFIG, peers=(), l2_advertisements=(an_advertisement(),))
-    assert not synced(world(replace(LOCAL, route_failover=True), config=config)).shares[IP].routed
+    service = replace(LOCAL, route_failover=True)
+    snapshot = world(service, config=config)
+    assert synced(snapshot).shares[IP] == synced(world(LOCAL, config=config)).shares[IP]
 
 
 def test_routed_ip_is_forwarded_on_the_link_where_arp_reaches_it_too():
     service_lan = a_link("eth1", 3, subnets=(ip_network("192.0.2.0/24"),))
     config = replace(CONFIG, l2_advertisements=(an_advertisement(),))
-    ip_links = IpLinks(world(config=config, links=(UPLINK, service_lan)))
-    assert ip_links.links(IP, routed=True) == [UPLINK, service_lan]
-    assert ip_links.links(IP, routed=False) == [service_lan]
+
+    def entries(config):
+        snapshot = world(config=config, links=(UPLINK, service_lan))
+        nodes = {"a": Node("a", internal_ip=ip_address("10.0.1.5"))}
+        return layout_of(replace(snapshot, cluster=replace(snapshot.cluster, nodes=nodes))).entries
+
+    assert entries(config) == (UPLINK, service_lan)
+    assert entries(CONFIG) == (UPLINK,)
 
 
 def test_implied_shares_have_no_series_and_no_event_but_are_in_the_status():
@@ -257,17 +261,6 @@ def test_a_link_to_the_router_is_unplugged_only_without_carrier():
     assert unplugged_subnets(world()) == ()
 
 
-def test_full_ring_keeps_this_node_and_drops_unconfirmed_nodes_first():
-    rings = Rings("me", {"me": ALL})
-    for node in "abcdef":
-        rings.assign({node: ALL}, 0)
-    assert list(rings.map.buckets_by_ring) == [("f", "e", "d", "c", "me")]
-    rings.remove("c", ALL, 0)
-    rings.add("guess", ALL, 0)
-    rings.add("answered", ALL, 0)
-    assert list(rings.map.buckets_by_ring) == [("f", "e", "d", "me", "answered")]
-
-
 @pytest.mark.parametrize(
     ("peer", "expected"),
     [
@@ -284,13 +277,13 @@ def test_router_links(peer, expected):
 
 
 @pytest.mark.parametrize(
-    ("service", "batch", "is_in_bulk"),
+    ("service", "batch"),
     [
-        (CLUSTER, BULK_FACTOR * SERVICES_PER_BATCH, True),
-        (replace(LOCAL, ready_nodes=dict.fromkeys("abc", 1)), SERVICES_PER_BATCH, False),
+        (CLUSTER, BULK_FACTOR * SERVICES_PER_BATCH),
+        (replace(LOCAL, ready_nodes=dict.fromkeys("abc", 1)), SERVICES_PER_BATCH),
     ],
 )
-def test_a_change_of_the_cluster_reaches_many_services_in_batches(service, batch, is_in_bulk):
+def test_a_change_of_the_cluster_reaches_many_services_in_batches(service, batch):
     count = batch + 30
     services = [replace(service, key=f"default/web-{number}", addresses=(IP + number,)) for number in range(count)]
     before = world(*services, config=replace(CONFIG, pools={"default": a_pool(last="192.0.3.255")}))
@@ -302,9 +295,7 @@ def test_a_change_of_the_cluster_reaches_many_services_in_batches(service, batch
     direct.sync(after, decided=[services[-1].key])
     assert direct.shares[IP + count - 1].weights.keys() == {"a", "b"}
     assert sum("c" in shares.weights for shares in direct.shares.values()) == len(direct.pending) == 29
-    assert direct.is_in_bulk == is_in_bulk
     direct.sync(after, decided=())
-    assert not direct.is_in_bulk
     assert not any("c" in shares.weights for shares in direct.shares.values())
 
 

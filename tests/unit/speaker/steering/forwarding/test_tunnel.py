@@ -6,15 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from metallb_py.kernel.netlink.vxlan import arrival_mac
-from speaker.decide.health import NodeHealth, Steers
+from speaker.decide.health import NodeHealth
 from speaker.decide.steering_facts import SteeringFacts, covers
 from speaker.decide.world import Node
-from speaker.steering.forwarding import published
-from speaker.steering.forwarding.model.startup import ForwardingPhase
-from speaker.steering.forwarding.model.tunnel import TunnelState, mac_of
 from speaker.steering.forwarding.tunnel import rules
 from speaker.steering.forwarding.tunnel.layout import layout_of
-from speaker.steering.forwarding.tunnel.peer_tests import BURST, PERIOD_S, PeerTests, TunnelVerdict
+from speaker.steering.forwarding.tunnel.peer_tests import BURST, PERIOD_S, WATCH_S, PeerTests, TunnelVerdict
+from speaker.steering.forwarding.tunnel.state import GATEWAYS, TunnelState, gateway_of, id_of, mac_of, sender_of
 from tests.support.builders_speaker import a_config, a_link, a_pool, a_service, a_world, an_advertisement
 
 IPS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "2001:db8::3"}
@@ -83,7 +81,7 @@ def test_the_mss_leaves_room_for_the_headers_of_each_family():
 
 def test_delivery_ends_with_the_lease_and_drops_what_it_does_not_know():
     (chain,) = rules.delivery(layout(), 7).chains.values()
-    assert [rule.endswith(" drop") for rule in chain] == [True, True, False, False, False, True]
+    assert [rule.endswith("drop") for rule in chain] == [True, True, *[False] * (len(chain) - 3), True]
 
 
 def test_an_earlier_pool_does_not_take_the_ips_in_another_links_subnet():
@@ -107,7 +105,7 @@ def run_until(tests, start, end, *, has_tunnel=True):
 )
 def test_a_silent_member_is_given_up_after_five_seconds_and_then_asked_seldom(has_tunnel, verdict, per_minute):
     tests = PeerTests()
-    tests.follow(["b"], ["b"], 0)
+    tests.follow(["b"], ["b"], (), 0)
     run_until(tests, 0, 4.5, has_tunnel=has_tunnel)
     assert tests.having(TunnelVerdict.UNTESTED) == {"b"}
     run_until(tests, 4.5, 5.5, has_tunnel=has_tunnel)
@@ -118,26 +116,26 @@ def test_a_silent_member_is_given_up_after_five_seconds_and_then_asked_seldom(ha
     assert tests.wake_at == 66 + PERIOD_S
 
 
-def test_a_node_that_is_off_keeps_its_verdict_and_is_asked_when_it_joins():
+def test_a_node_that_is_off_is_never_given_up_and_is_asked_when_it_joins():
     tests = PeerTests()
-    tests.follow(["b", "c"], [], 0)
+    tests.follow(["b", "c"], [], (), 0)
     tests.answered("b", 0)
     run_until(tests, 0, 0.45)
     assert not tests.is_settled
     run_until(tests, 0.45, 0.55)
     assert tests.is_settled
     run_until(tests, 0.55, 3600)
-    assert (tests.having(TunnelVerdict.OPEN), tests.having(TunnelVerdict.UNTESTED)) == ({"b"}, {"c"})
-    tests.follow(["b", "c"], ["c"], 3600)
+    assert (tests.having(TunnelVerdict.MISSING), tests.having(TunnelVerdict.UNTESTED)) == ({"b"}, {"c"})
+    tests.follow(["b", "c"], ["c"], (), 3600)
     assert tests.take_due(3600, bool) == ["c"]
 
 
 def test_a_member_that_has_answered_gets_half_a_minute():
     tests = PeerTests()
-    tests.follow(["b"], ["b"], 0)
+    tests.follow(["b"], ["b"], (), 0)
     tests.answered("b", 0)
     run_until(tests, 0, PERIOD_S + 32.5)
-    assert tests.having(TunnelVerdict.OPEN)
+    assert tests.having(TunnelVerdict.MISSING)
     run_until(tests, 0, PERIOD_S + 33.5)
     assert tests.having(TunnelVerdict.BLOCKED)
 
@@ -145,37 +143,90 @@ def test_a_member_that_has_answered_gets_half_a_minute():
 def test_many_nodes_are_asked_in_bursts_and_none_is_left_out():
     tests = PeerTests()
     nodes = [f"n{number}" for number in range(10 * BURST)]
-    tests.follow(nodes, nodes, 0)
+    tests.follow(nodes, nodes, (), 0)
     bursts = [tests.take_due(tests.wake_at, bool) for _ in range(10)]
     assert {len(burst) for burst in bursts} == {BURST}
     assert set().union(*bursts) == set(nodes)
 
 
-@pytest.mark.parametrize(
-    ("state", "is_member", "reaches"),
-    [
-        (TunnelState(open_to=frozenset("b")), True, True),
-        (TunnelState(), True, False),
-        (TunnelState(), False, True),
-        (TunnelState(closed_to=frozenset("b")), False, False),
-    ],
-)
-def test_a_node_with_a_speaker_gets_packets_only_once_it_has_answered(state, is_member, reaches):
-    assert state.reaches("b", ["b"] * is_member) == reaches
+def answering(*, is_member):
+    """Return tests in which b has answered at time 0."""
+    tests = PeerTests()
+    tests.follow(["b"], ["b"] * is_member, (), 0)
+    tests.answered("b", 0)
+    return tests
+
+
+@pytest.mark.parametrize("is_member", [True, False])
+def test_a_node_is_missing_after_a_second_of_silence_until_it_answers(is_member):
+    tests = answering(is_member=is_member)
+    run_until(tests, 0, PERIOD_S + 0.95)
+    assert tests.having(TunnelVerdict.OPEN) == {"b"}
+    run_until(tests, 0, PERIOD_S + 1.05)
+    assert tests.having(TunnelVerdict.MISSING) == {"b"}
+    assert tests.answered("b", PERIOD_S + 2)
+    assert tests.having(TunnelVerdict.OPEN) == {"b"}
+
+
+def test_a_node_that_leaves_memberlist_is_asked_at_once():
+    tests = answering(is_member=True)
+    tests.follow(["b"], [], (), 5)
+    assert tests.take_due(5, bool) == ["b"]
+
+
+def test_a_watched_node_is_asked_at_once_and_then_twice_a_second_until_the_watch_ends():
+    tests = answering(is_member=False)
+    tests.follow(["b"], [], ["b"], 5)
+    assert tests.take_due(5, bool) == ["b"]
+    tests.answered("b", 5)
+    tests.follow(["b"], [], ["b"], 5.1)
+    assert tests.wake_at == 5 + WATCH_S
+    tests.follow(["b"], [], (), 5.2)
+    tests.answered("b", 5.5)
+    assert tests.wake_at == 5.5 + PERIOD_S
+
+
+@pytest.mark.parametrize(("watched", "per_minute"), [(["b"], 120), ([], 1)])
+def test_a_missing_node_without_a_speaker_is_asked_often_only_while_its_host_answers(watched, per_minute):
+    tests = answering(is_member=False)
+    tests.follow(["b"], [], watched, 0)
+    run_until(tests, 0, 100.25)
+    assert len(run_until(tests, 100.25, 160.25)) == per_minute
+    assert tests.having(TunnelVerdict.MISSING) == {"b"}
 
 
 @pytest.mark.parametrize(
-    ("state", "other_has_tunnel", "expected"),
+    ("state", "facts", "awaited"),
     [
-        (TunnelState(), False, Steers.READY),
-        (TunnelState(), True, Steers.LOADING),
-        (TunnelState(open_to=frozenset("c")), True, Steers.READY),
-        (TunnelState(open_to=frozenset("b"), problem="cannot run nft"), True, Steers.LOADING),
+        (TunnelState(), SteeringFacts(has_tunnel=True), ["b"]),
+        (TunnelState(), SteeringFacts(has_rings=True), []),
+        (TunnelState(), None, []),
+        (TunnelState(open_to=frozenset("b")), SteeringFacts(has_tunnel=True), []),
+        (TunnelState(closed_to=frozenset("b")), SteeringFacts(has_tunnel=True), []),
     ],
 )
-def test_a_node_offers_to_take_a_share_only_if_its_tunnel_is_not_in_doubt(state, other_has_tunnel, expected):
-    world = a_world()
-    health = {"b": NodeHealth(steering_facts=SteeringFacts(has_tunnel=other_has_tunnel))}
-    world = replace(world, cluster=replace(world.cluster, health=health))
-    assert published.steers(ForwardingPhase.ACTIVE, state, world) is expected
-    assert published.steers(ForwardingPhase.OFF, state, world) is Steers.NO
+def test_only_an_untested_node_that_has_this_releases_tunnel_is_awaited(state, facts, awaited):
+    health = {"a": NodeHealth(steering_facts=SteeringFacts(has_tunnel=True)), "b": NodeHealth(steering_facts=facts)}
+    assert state.awaited("a", replace(a_world().cluster, health=health)) == awaited
+
+
+def test_a_problem_turns_the_tunnel_off_only_if_it_reaches_no_node():
+    assert TunnelState(problem="cannot run nft").is_off
+    assert not TunnelState(open_to=frozenset("b"), problem="cannot run nft").is_off
+    assert not TunnelState().is_off
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("number", [0, 2**28 - 3, 2**28 - 2, 2**48 - 1])
+def test_a_gateway_is_a_host_address_of_its_network(version, number):
+    mac = number.to_bytes(6)
+    network = GATEWAYS[version]
+    assert id_of(mac) > 0
+    assert network.network_address < gateway_of(mac, version) < network.broadcast_address
+
+
+def test_delivery_takes_the_laps_messages_only_from_the_peers():
+    table = rules.delivery(layout(), 7)
+    (chain,) = table.chains.values()
+    assert table.elements["senders"] == [sender_of(mac_of(NODES["b"])).hex(":")]
+    assert {"@senders" in rule for rule in chain if rule.endswith(" accept")} == {True}

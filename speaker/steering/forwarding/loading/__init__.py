@@ -1,1 +1,0 @@
-"""Keeps the nftables table of connection forwarding up to date, and compares it with conntrack."""

@@ -1,1 +1,0 @@
-"""The state machine of connection forwarding. Start at forwarder.py."""

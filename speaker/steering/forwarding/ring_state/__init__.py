@@ -1,1 +1,0 @@
-"""Tracks which nodes may have connections to each IP. Start at placement.py."""

@@ -1,1 +1,0 @@
-"""Turns the rings into next hops on each link. Start at policies.py."""
