@@ -8,7 +8,7 @@ But every CNI routes the node's Pods through interfaces of its own:
     Cilium                       10.0.1.0/24 via 10.0.1.9 dev cilium_host
 
 In doubt, a source IP counts as an outside client. Mistaking a Pod for one only makes a node drain for longer, while mistaking
-an outside client for a Pod resets its connections.
+an outside client for a Pod hides its connections from the count.
 """
 
 from __future__ import annotations
