@@ -10,15 +10,18 @@ import socket
 import struct
 
 import pytest
+from msgspec.structs import replace
 from scapy.layers import inet, inet6
 from scapy.layers.l2 import Ether
 
 from lab.waiting import until
+from metallb_py.kernel.netfilter.table import Table
 from metallb_py.kernel.netlink import client, routing
 from metallb_py.kernel.netlink.routing import ReturnRoute
 from metallb_py.kernel.packets.ip import FOREIGN
 from speaker.decide.world import Node
 from speaker.layer2.host.links import LinkWatch
+from speaker.steering.forwarding.lap import rules as lap_rules
 from speaker.steering.forwarding.lap.ips import History
 from speaker.steering.forwarding.lap.rules import KINDS
 from speaker.steering.forwarding.tunnel import rules
@@ -456,6 +459,28 @@ async def test_a_node_that_has_left_is_no_peer_any_more(net, ends):
     assert str(net.address(3)) not in nft("a", f"list set {rules.FILTER} peers{net.version}")
     assert run("a", f"bridge fdb show dev {DEVICE}").split()[:3] == [end_of("b").hex(":"), "dst", str(net.address(2))]
     assert end_of("c").hex(":") not in run("a", "bridge fdb show")
+
+
+@only_ipv4
+async def test_half_a_test_does_not_keep_a_node_from_answering_once_the_pools_have_changed(net, ends):
+    async def carry(node, versions):
+        layout = replace(net.layouts[node], versions=frozenset(versions))
+        with inside(node):
+            await ends[node].device.configure(layout)
+        return layout
+
+    await configure(ends)
+    await carry("a", {4, 6})
+    count("a", "ended", f"iifname {DEVICE} ip ttl {Message.TEST_ENDED}")
+    ends["a"].device.ask(end_of("b"))
+    await until(lambda: counted("a", "ended"))
+    for node in "bc":  # Meanwhile a reads that answer.
+        await ends[node].configure()
+    assert not ends["a"].answers
+
+    for node in "ab":
+        await net.load(node, Table(lap_rules.KINDS[6]), lap_rules.render(lap_rules.ONLY_ANSWERS, await carry(node, {6}), 6))
+    await ends["a"].reaches("b")
 
 
 @only_ipv4
