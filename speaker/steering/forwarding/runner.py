@@ -108,6 +108,7 @@ class ConnectionForwarding:
         """Until when any node may have UDP flows without saying so, as after a partition."""
         self._routing: object = None
         self._watched: Collection[NodeName] = NO_NODES
+        self._routes_have_changed = False
         self._may_unsettle_routes_at = 0.0
         self._conntrack_full = False
 
@@ -168,11 +169,18 @@ class ConnectionForwarding:
         routing = routing_of(cluster) if cluster.config.peers else None
         if routing != self._routing:
             self._routing = routing
+            self._routes_have_changed = True
             self._unsettle_routes()
         if self._has_plan and _eligibility_of(self._world.me, cluster) != _eligibility_of(self._world.me, before):
             self.drains.review(self.ips.by_ip)
 
     def _unsettle_routes(self) -> None:
+        """Unsettle the BGP IPs after a change, but not while their new flows would visit a node that may be dead."""
+        asked = () if self.tables.loaded is None else self.tables.loaded.order.udp
+        may_be_dead = self._peers.with_host(Host.PROBING, Host.SILENT)
+        if not self._routes_have_changed or any(node in asked for node in may_be_dead):
+            return
+        self._routes_have_changed = False
         if self._now() >= self._may_unsettle_routes_at:
             self._may_unsettle_routes_at = self._now() + ROUTES_PAUSE_S
             self._unsettle(self.ips.routed())
@@ -230,7 +238,8 @@ class ConnectionForwarding:
         self.tunnel.watch(self._peers.with_host(Host.ANSWERS))
         if (watched := self._peers.watched()) != self._watched:  # A router with BFD may be quicker than memberlist.
             self._watched = watched
-            self._unsettle_routes()
+            self._routes_have_changed = True
+        self._unsettle_routes()
         read_sysctl = self._environment.host.read_sysctl
         self._conntrack_full = full_conntrack.explains_fault(world, read_sysctl, did_before=self._conntrack_full)
 
