@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.direct_return import Shares
 from speaker.decide.health import Steers
-from speaker.decide.peer_table import Host, PeerTable
+from speaker.decide.peer_table import Host, PeerTable, SpeakerState
 from speaker.decide.plan import Change, Plan
 from speaker.decide.steering_facts import SteeringFacts
 from speaker.decide.world import NO_NODES, Cluster, World
@@ -177,7 +177,8 @@ class ConnectionForwarding:
     def _unsettle_routes(self) -> None:
         """Unsettle the BGP IPs after a change, but not while their new flows would visit a node that may be dead."""
         asked = () if self.tables.loaded is None else self.tables.loaded.order.udp
-        may_be_dead = self._peers.with_host(Host.PROBING, Host.SILENT)
+        unanswered = self._peers.with_host(Host.PROBING, Host.SILENT)
+        may_be_dead = [node for node in unanswered if self._peers[node].speaker is not SpeakerState.LEFT]
         if not self._routes_have_changed or any(node in asked for node in may_be_dead):
             return
         self._routes_have_changed = False
