@@ -31,12 +31,8 @@ both_families = pytest.mark.parametrize("net", [4, 6], indirect=True)
 
 @pytest.fixture
 async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
-    net = Network(getattr(request, "param", 4))
-    try:
-        net.build()
+    async with Network(getattr(request, "param", 4)).built() as net:
         yield net
-    finally:
-        await net.close()
 
 
 @both_families

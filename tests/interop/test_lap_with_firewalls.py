@@ -29,12 +29,8 @@ SETTINGS = {
 async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
     with skip_if_missing(), host_network():
         firewalls.unpacked()
-    net = Network(request.param)
-    try:
-        net.build()
+    async with Network(request.param).built() as net:
         yield net
-    finally:
-        await net.close()
 
 
 @pytest.mark.parametrize("firewall", SETTINGS)

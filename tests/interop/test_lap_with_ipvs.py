@@ -78,12 +78,8 @@ class IpvsNetwork(Network):
 @pytest.fixture(params=[4, 6])
 async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
     subprocess.call(["modprobe", "--all", "--quiet", "nf_conntrack", "ip_vs", "ip_vs_rr"])  # noqa: ASYNC221 - or built in
-    net = IpvsNetwork(request.param)
-    try:
-        net.build()
+    async with IpvsNetwork(request.param).built() as net:
         yield net
-    finally:
-        await net.close()
 
 
 async def test_connections_and_udp_flows_survive_two_moves_and_shares_divide_new_ones(net: Network) -> None:

@@ -184,14 +184,10 @@ def _create_entry(flow: Flow) -> str:
 
 @pytest.fixture(params=[4, 6])
 async def net(request: pytest.FixtureRequest) -> AsyncIterator[Network]:
-    net = Network(request.param)
-    try:
-        net.build()
+    async with Network(request.param).built() as net:
         for node in NODES:
             await net.set_up_tunnel(node)
         yield net
-    finally:
-        await net.close()
 
 
 async def test_the_simulation_and_the_kernel_do_the_same_with_each_packet(net: Network) -> None:

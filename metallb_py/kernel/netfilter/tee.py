@@ -7,7 +7,7 @@ from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel.netfilter.ruleset import FAMILIES, Kind, Tee
-from metallb_py.kernel.netlink.client import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, attribute, connect, pack, replies
+from metallb_py.kernel.netlink.client import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, attribute, c_string, connect, pack, replies
 
 # linux/netfilter/nfnetlink.h, nf_tables.h and nf_tables_compat.h.
 NETLINK_NETFILTER: Final = 12
@@ -22,7 +22,9 @@ _META_PRIORITY: Final = (2).to_bytes(4)
 def fill(kind: Kind, tee: Tee) -> None:
     """Replace the rules of the chain in one transaction. Raise OSError if the kernel refuses."""
     chain = (
-        struct.pack("B3x", FAMILIES[kind.family]) + attribute(_TABLE, _text(kind.name)) + attribute(_CHAIN, _text(tee.chain))
+        struct.pack("B3x", FAMILIES[kind.family])
+        + attribute(_TABLE, c_string(kind.name))
+        + attribute(_CHAIN, c_string(tee.chain))
     )
     changes = [(_DELETE_RULE, 0, chain)]
     for priority, gateway in tee.gateways.items():
@@ -44,12 +46,8 @@ def _copy_if(priority: int, gateway: IPAddress, device: str) -> bytes:
         attribute(1, _REGISTER) + attribute(2, bytes(4)) + attribute(3 | _NESTED, attribute(1, struct.pack("=I", priority)))
     )
     settings = struct.pack("16s16s8x", gateway.packed, device.encode())  # struct xt_tee_tginfo
-    target = attribute(1, _text("TEE")) + attribute(2, (1).to_bytes(4)) + attribute(3, settings)
+    target = attribute(1, c_string("TEE")) + attribute(2, (1).to_bytes(4)) + attribute(3, settings)
     expressions = (("meta", load), ("cmp", is_equal), ("target", target))
     return b"".join(
-        attribute(1 | _NESTED, attribute(1, _text(name)) + attribute(2 | _NESTED, data)) for name, data in expressions
+        attribute(1 | _NESTED, attribute(1, c_string(name)) + attribute(2 | _NESTED, data)) for name, data in expressions
     )
-
-
-def _text(text: str) -> bytes:
-    return text.encode() + b"\0"

@@ -127,6 +127,11 @@ def read_attributes(data: bytes) -> dict[int, bytes]:
     return values
 
 
+def c_string(text: str) -> bytes:
+    """Return a text as the value of an attribute."""
+    return text.encode() + b"\0"
+
+
 def attribute(kind: int, value: bytes) -> bytes:
     """Return an attribute for a request."""
     header = _RTATTR.pack(_RTATTR.size + len(value), kind)

@@ -20,6 +20,7 @@ from speaker.decide.direct_return import Shares
 from speaker.decide.plan import Change, Decision
 from speaker.decide.sharing import services_at
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
+from speaker.steering.forwarding.bgp import segment
 
 SETTLE_S: Final = 135
 """conntrack forgets an idle UDP flow, and a closed TCP connection, after 120 s."""
@@ -158,8 +159,7 @@ def routing_of(cluster: Cluster) -> object:
 
 
 def _is_routed(service: Service, cluster: Cluster) -> bool:
-    pools = (pool for advertisement in cluster.config.bgp_advertisements for pool in advertisement.pools)
-    return service.allocated_from is None or service.allocated_from in pools
+    return service.allocated_from is None or segment.is_routed(service.allocated_from, cluster.config)
 
 
 @lru_cache(maxsize=64)  # Thousands of IPs may have the same shares.
