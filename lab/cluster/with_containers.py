@@ -73,7 +73,7 @@ def up(
     try:
         cluster = Cluster(paths)
         if cni is not Cni.BRIDGE and not k3s:
-            _assign_pod_cidrs(cluster)
+            assign_pod_cidrs(cluster)
         if cni.is_cilium:
             _start_cilium(cluster)
         cluster.wait_nodes()
@@ -95,7 +95,7 @@ def up(
     return cluster
 
 
-def _assign_pod_cidrs(cluster: Cluster) -> None:
+def assign_pod_cidrs(cluster: Cluster) -> None:
     """Give each Node the topology's Pod CIDRs. kube-controller-manager would allocate them in the order of registration."""
     check = ServiceWatch(cluster.paths).check
     for node in cluster.topology.nodes:

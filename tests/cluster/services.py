@@ -2,13 +2,15 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 from kubernetes import client
 
 from lab.clients.kubectl import CommandError
 from lab.cluster.handle import Cluster
+from lab.harness import events
 from lab.harness.connections import Connections
+from lab.harness.site import usual_owner
 from lab.harness.traffic import Target
 from lab.waiting import wait_for
 
@@ -57,6 +59,18 @@ def resolve(cluster: Cluster, ip: str) -> str | None:
 def owner_of(cluster: Cluster, ip: str) -> str:
     wait_healthy(cluster)
     return wait_for(lambda: resolve(cluster, ip), "the announcing node", retry=CommandError)
+
+
+def assert_maintenance_breaks_nothing(cluster: Cluster, ip: str) -> None:
+    """Move a layer 2 IP away by maintenance, and let it return."""
+    usual = usual_owner(ip, cluster.nodes)
+    wait_for(lambda: owner_of(cluster, ip) == usual, f"{ip} to be on {usual}")
+    with ExitStack() as maintenance, unbroken_connections(cluster, ip):
+        maintenance.enter_context(events.maintain(cluster, usual))
+        wait_for(lambda: resolve(cluster, ip) not in {None, usual}, "the IP to move")
+        with unbroken_connections(cluster, ip):  # Meanwhile, the first ones are in use too.
+            maintenance.close()
+            wait_for(lambda: resolve(cluster, ip) == usual, "the IP to return")
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from lab.harness.testbed import Testbed, install
 from lab.network.topology import Cni
 from lab.supervision import cleanup
 from lab.waiting import wait_for
+from tests.cluster.services import assert_maintenance_breaks_nothing
 
 pytestmark = [pytest.mark.offered("Cilium in METALLB_CILIUM"), pytest.mark.needs("root")]
 
@@ -33,6 +34,12 @@ def test_services_answer_with_kube_proxys_rules_only_where_it_runs(bed):
         wait_for(lambda ip=ip: cluster.curl(ip), f"an answer from {ip}")
     has_kube_proxy = cluster.topology.cni is Cni.CILIUM_BESIDE_KUBE_PROXY
     assert ("KUBE-SERVICES" in cluster.run(bed.victim, "iptables-save", "--table=nat")) == has_kube_proxy
+
+
+@pytest.mark.parametrize("bed", [Cni.CILIUM_BESIDE_KUBE_PROXY], indirect=True)
+def test_beside_kube_proxy_maintenance_breaks_no_connection(bed):
+    for ip in bed.ips.values():
+        assert_maintenance_breaks_nothing(bed.cluster, ip)
 
 
 def test_services_recover_from_a_power_cut_and_their_ips_return(bed):

@@ -12,6 +12,7 @@ from lab.harness.testbed import Testbed, install
 from lab.network.topology import CLIENT
 from lab.supervision import cleanup
 from lab.waiting import wait_for
+from tests.cluster.services import assert_maintenance_breaks_nothing
 
 pytestmark = [pytest.mark.offered("k3s in METALLB_K3S"), pytest.mark.needs("root")]
 
@@ -35,6 +36,10 @@ def wait_until_served(bed, traffic):
     bed.wait_ready()
     since = time.monotonic()
     wait_for(lambda: clean_for_s(traffic, since, TIMEOUT_S) >= 1, "all requests to succeed")
+
+
+def test_maintenance_breaks_no_connection(bed):
+    assert_maintenance_breaks_nothing(bed.cluster, bed.ips[TARGET])
 
 
 @pytest.mark.parametrize("node", [SERVER, AGENT])
