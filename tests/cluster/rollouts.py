@@ -7,10 +7,12 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import cycle
 
 from lab.cluster.handle import Cluster
 from lab.harness.client import Client
 from lab.harness.connections import Connections
+from lab.harness.site import usual_owner
 from lab.harness.testbed import UDP_PORT
 from lab.harness.traffic import Protocol, Target
 from tests.cluster.steering import expose
@@ -18,15 +20,27 @@ from tests.cluster.steering import expose
 TIMEOUT_S = 5
 RESET = os.strerror(errno.ECONNRESET)
 RESETS_MAX = 2
-"""For each IP and rollout. It moves away and back, and each move resets a connection whose request is under way."""
+"""For each HTTP target and rollout. Its IP moves away and back, and each move resets a request that is under way."""
 AFTERMATH_S = 15
 """Longer than the rules of a speaker that has ended send new flows to the nodes of their last list."""
 
 
-def expose_udp(cluster: Cluster, name: str, annotations: dict[str, str]) -> Target:
-    """Create a Service for the Pods of the fixture `udp_pods`."""
-    ip = expose(cluster, name, annotations, selector={"app": "udp-echo"}, ports=[{"port": UDP_PORT, "protocol": "UDP"}])
-    return Target(name, (ip,), UDP_PORT, (Protocol.UDP,))
+def expose_echo(cluster: Cluster, name: str, annotations: dict[str, str], policy: str = "Cluster") -> Target:
+    """Create a Service with TCP and UDP for the fixture `echo_pods`. A request is one packet, so no move can interrupt it."""
+    protocols = (Protocol.TCP, Protocol.UDP)
+    ports = [{"name": protocol.lower(), "port": UDP_PORT, "protocol": protocol.value} for protocol in protocols]
+    ip = expose(cluster, name, annotations, selector={"app": "udp-echo"}, ports=ports, externalTrafficPolicy=policy)
+    return Target(name, (ip,), UDP_PORT, protocols)
+
+
+def expose_echo_on_each_node(cluster: Cluster) -> list[Target]:
+    """Create such a Service for each node, which announces it in layer 2 mode."""
+    targets = []
+    for node, policy in zip(cluster.nodes, cycle(("Local", "Cluster"))):
+        candidates = (f"192.168.20.{host}" for host in range(99, 79, -1))
+        ip = next(ip for ip in candidates if usual_owner(ip, cluster.nodes) == node)
+        targets.append(expose_echo(cluster, f"echo-{node}", {"metallb.io/loadBalancerIPs": ip}, policy))
+    return targets
 
 
 @contextmanager
@@ -45,9 +59,11 @@ def fails_no_new_connection(
         client.finish()
     failed = {}
     for target in targets:
-        attempts = client.failed(target.name, began_at)
-        failed[target.name] = [(round(attempt.start - began_at, 2), attempt.detail) for attempt in attempts]
-    print(f"{step}: {len(held.broken())} of {len(held.all)} broke, load {os.getloadavg()[0]:.0f}, failed: {failed}", flush=True)
-    for failures in failed.values():
-        assert {reason for _, reason in failures} <= {RESET}, failed
-        assert len(failures) <= RESETS_MAX, failed
+        attempts = (attempt for attempt in client.failed(target.name) if attempt.start > began_at)
+        failed[target] = [(round(attempt.start - began_at, 2), attempt.protocol.value, attempt.detail) for attempt in attempts]
+    summary = {target.name: failures for target, failures in failed.items() if failures}
+    print(f"{step}: {len(held.broken())} broke, load {os.getloadavg()[0]:.0f}, failed: {summary}", flush=True)
+    for target, failures in failed.items():
+        resets_max = RESETS_MAX if Protocol.HTTP in target.protocols else 0
+        assert {reason for *_, reason in failures} <= {RESET}, summary
+        assert len(failures) <= resets_max, summary

@@ -31,10 +31,9 @@ from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
 from speaker.steering.forwarding.lap.ips import SETTLE_S
 from tests.cluster.clones import add_ssh, clone_for, external_ips, next_build, release_values
-from tests.cluster.rollouts import expose_udp, fails_no_new_connection
+from tests.cluster.rollouts import expose_echo, expose_echo_on_each_node, fails_no_new_connection
 from tests.cluster.services import DUAL_STACK_POOL, resolve, unbroken_connections
 from tests.cluster.speakers import logs, marked
-from tests.cluster.steering import expose
 from tests.support.installs import metallb_manifest
 from tests.support.installs.clone import FAILED, Clone
 from tests.support.installs.metallb_chart import stand_in
@@ -228,15 +227,12 @@ def test_the_pasted_plan_switches_and_rolls_back_without_loss(
     assert max(power_cut.values()) <= POWER_CUT_MAX_S
 
 
-@pytest.mark.usefixtures("udp_pods")
+@pytest.mark.usefixtures("echo_pods", "ips")
 def test_the_switch_and_its_rollback_fail_no_new_connection_or_udp_flow_with_and_without_shares(
-    empty_cluster: Cluster, ips: dict[str, str], clone: Clone
+    empty_cluster: Cluster, clone: Clone
 ) -> None:
     cluster = empty_cluster
-    direct = {DIRECT_RETURN: "true"}
-    targets = [Target(name, (ip,)) for name, ip in ips.items() if name.startswith("local")]
-    targets.append(Target("shares", (expose(cluster, "shares", direct),)))
-    targets += [expose_udp(cluster, "udp", {}), expose_udp(cluster, "udp-shares", direct)]
+    targets = [*expose_echo_on_each_node(cluster), expose_echo(cluster, "shares", {DIRECT_RETURN: "true"})]
 
     plan = printed_plan(clone)
     with fails_no_new_connection(cluster, targets, "migration"):
