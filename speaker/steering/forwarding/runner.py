@@ -21,17 +21,18 @@ from msgspec.structs import replace
 from config.model import IPAddress, NodeName, ServiceKey
 from speaker.decide.direct_return import Shares
 from speaker.decide.health import Steers
-from speaker.decide.peer_table import Host, PeerTable, SpeakerState
+from speaker.decide.peer_table import Host, PeerTable
 from speaker.decide.plan import Change, Plan
 from speaker.decide.steering_facts import SteeringFacts
-from speaker.decide.world import NO_NODES, Cluster, World
+from speaker.decide.world import Cluster, World
 from speaker.inputs.observe import Observer
 from speaker.inputs.stores import all_not_ready
 from speaker.steering.forwarding import full_conntrack
 from speaker.steering.forwarding.lap.drains import Drains
-from speaker.steering.forwarding.lap.ips import SETTLE_S, History, IpHistories, routing_of
+from speaker.steering.forwarding.lap.ips import SETTLE_S, History, IpHistories
 from speaker.steering.forwarding.lap.nodes import LapNodes
 from speaker.steering.forwarding.lap.own_faults import OwnFaults
+from speaker.steering.forwarding.lap.route_changes import RouteChanges
 from speaker.steering.forwarding.lap.rules import ONLY_ANSWERS, Lap
 from speaker.steering.forwarding.lap.tables import LapTables
 from speaker.steering.forwarding.move_readiness import MoveReadiness
@@ -43,8 +44,6 @@ from speaker.steering.rule_loading.environment import Environment
 
 HOLD_S: Final = 5.0
 """The longest that an announcement waits for its rules."""
-ROUTES_PAUSE_S: Final = 5.0
-"""All BGP IPs are unsettled at most this often. SETTLE_S has room for it."""
 
 
 class ConnectionForwarding:
@@ -88,6 +87,7 @@ class ConnectionForwarding:
         self.ips = IpHistories(observer.world)
         self._nodes = LapNodes(peers, lambda node: all_not_ready(observer.stores.nodes, [node]))
         self._own_faults = OwnFaults()
+        self._route_changes = RouteChanges(peers)
         self.tables = LapTables(environment, on_lost=self._restore_tunnel)
         self.tunnel: Tunnel = Tunnel(observer.world, step_soon, environment, open_tunnel, self.tables.connect)
         self.drains = Drains(self.ips, environment, lambda: self._lap.node_ips)
@@ -106,10 +106,6 @@ class ConnectionForwarding:
         self._held: dict[IPAddress, float] = {}
         self._asks_all_until = 0.0
         """Until when any node may have UDP flows without saying so, as after a partition."""
-        self._routing: object = None
-        self._watched: Collection[NodeName] = NO_NODES
-        self._routes_have_changed = False
-        self._may_unsettle_routes_at = 0.0
         self._conntrack_full = False
 
     # Inputs
@@ -166,10 +162,7 @@ class ConnectionForwarding:
 
     def _follow_routing(self, before: Cluster, cluster: Cluster) -> None:
         """Unsettle the BGP IPs if the nodes that advertise them may have changed, and notice if this one has ceased to."""
-        routing = routing_of(cluster) if cluster.config.peers else None
-        if routing != self._routing:
-            self._routing = routing
-            self._routes_have_changed = True
+        if self._route_changes.follow_cluster(cluster):
             self._unsettle_routes()
         if self._has_plan and _eligibility_of(self._world.me, cluster) != _eligibility_of(self._world.me, before):
             self.drains.review(self.ips.by_ip)
@@ -177,13 +170,7 @@ class ConnectionForwarding:
     def _unsettle_routes(self) -> None:
         """Unsettle the BGP IPs after a change, but not while their new flows would visit a node that may be dead."""
         asked = () if self.tables.loaded is None else self.tables.loaded.order.udp
-        unanswered = self._peers.with_host(Host.PROBING, Host.SILENT)
-        may_be_dead = [node for node in unanswered if self._peers[node].speaker is not SpeakerState.LEFT]
-        if not self._routes_have_changed or any(node in asked for node in may_be_dead):
-            return
-        self._routes_have_changed = False
-        if self._now() >= self._may_unsettle_routes_at:
-            self._may_unsettle_routes_at = self._now() + ROUTES_PAUSE_S
+        if self._route_changes.take_due(asked, self._now()):
             self._unsettle(self.ips.routed())
 
     def _unsettle(self, addresses: Collection[IPAddress]) -> None:
@@ -237,9 +224,7 @@ class ConnectionForwarding:
         """Plan the rules, release the announcements whose rules are loaded, and tell the other speakers."""
         world = self._world
         self.tunnel.watch(self._peers.with_host(Host.ANSWERS))
-        if (watched := self._peers.watched()) != self._watched:  # A router with BFD may be quicker than memberlist.
-            self._watched = watched
-            self._routes_have_changed = True
+        self._route_changes.follow_hosts()
         self._unsettle_routes()
         read_sysctl = self._environment.host.read_sysctl
         self._conntrack_full = full_conntrack.explains_fault(world, read_sysctl, did_before=self._conntrack_full)
