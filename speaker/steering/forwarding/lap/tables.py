@@ -145,7 +145,7 @@ class LapTables:
                 if self._in_effect.get(version) != inputs:
                     await table.load(rules.render(lap or ONLY_ANSWERS, layout, version, has_dup=self._has_dup[version]))
                     if lap is not None and (self.loaded in (None, ONLY_ANSWERS) or version not in self._in_effect):
-                        self.unsettle(lap.ips)  # Nothing is known of the moves before.
+                        self.unsettle(ip for ip in lap.ips if ip.version == version)  # Nothing is known of the moves before.
                     self._in_effect[version] = inputs
                     self._may_load_at = self._now() + max(RENEW_S, PAUSE_FACTOR * (self._now() - began_at))
             is_complete = True
