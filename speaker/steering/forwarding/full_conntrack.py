@@ -1,8 +1,7 @@
 """Finds out whether a full conntrack table explains why this node is reported as NotForwarding.
 
-Health probes are new connections. If they fail through this node, the other speakers assume that its open connections are
-broken too, and stop forwarding to it. But a node with a full conntrack table drops only new connections. So this node reports
-a full table, and the others then keep forwarding the packets of its open TCP connections.
+Health probes are new connections. If they fail through this node, it assumes that its open connections are broken too, and
+disowns them (lap/own_faults.py). But a node with a full conntrack table drops only new connections, so it keeps the open ones.
 """
 
 from __future__ import annotations
@@ -11,7 +10,6 @@ from pathlib import Path
 from typing import Final
 
 from metallb_py.kernel.sysctl import ReadSysctl
-from speaker.decide.health import Check
 from speaker.decide.world import World
 
 ENTRIES: Final = Path("/proc/sys/net/netfilter/nf_conntrack_count")
@@ -29,9 +27,7 @@ def explains_fault(world: World, read_sysctl: ReadSysctl, *, did_before: bool) -
     The explanation is kept until the fault ends, because the table may have room again before a probe succeeds.
     """
     health = world.cluster.health.get(world.me)
-    faults = health.faults if health else ()
-    # A fault is `recovering` when its check passes again, but it has not been cleared yet.
-    probes_fail = any(fault.check is Check.NOT_FORWARDING and not fault.recovering for fault in faults)
+    probes_fail = health is not None and health.fails_new_connections
     return probes_fail and (did_before or _is_full(read_sysctl))
 
 

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from config.model import NodeName
-from speaker.decide.health import UNRELIABLE_LINK, Check
+from speaker.decide.health import UNRELIABLE_LINK
 from speaker.decide.peer_table import Host, PeerTable
 from speaker.decide.time_limits import FORWARD_TO_LOST_S
 from speaker.decide.world import NO_NODES, Cluster
@@ -104,7 +104,7 @@ class LapNodes:
 def _may_drop(node: NodeName, cluster: Cluster) -> bool:
     """Return whether new connections fail through a node, as with a full conntrack table. It may drop questions too."""
     health = cluster.last_health(node)
-    return health is not None and any(fault.check is Check.NOT_FORWARDING and not fault.recovering for fault in health.faults)
+    return health is not None and health.fails_new_connections
 
 
 def _draining(nodes: Iterable[NodeName], cluster: Cluster) -> list[NodeName]:

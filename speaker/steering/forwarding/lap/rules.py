@@ -152,7 +152,7 @@ def _arriving(lap: Lap, layout: Layout, version: int) -> _Chains:
         on_entry = "iifname " + literal(f'"{link.name}"' for link in layout.entries)
         own_macs = literal({link.mac.hex(":") for link in layout.entries})
         arrive.append(f"{on_entry} {ttl} >= {FROM_CLIENT} meta pkttype host goto from-client")
-        spans = {f"{span.first}-{span.last}" for span, _ in layout.arrivals if span.first.version == version}
+        spans = {f"{span.first}-{span.last}" for span in layout.ranges(version)}
         if lap.listens and spans:
             arrive.insert(0, f"{on_entry} {ip} daddr {literal(spans)} update @clients {{ meta mark & 0 }}")
         # With br_netfilter, this hook also sees the frames that a bridge only passes between its ports.
