@@ -1,4 +1,4 @@
-"""What a speaker tells the others about its tunnel (speaker/steering/forwarding/tunnel/), its links and its conntrack table.
+"""What a speaker tells the others about its tunnel (speaker/steering/forwarding/tunnel/) and its links.
 
 Interface names differ between nodes, so a link is known by the address ranges of the pools that are announced on it.
 """
@@ -31,8 +31,7 @@ class SteeringFacts(msgspec.Struct, frozen=True, array_like=True):
     """The IP versions in which it cannot reply to a client behind a router."""
     unplugged: tuple[int, ...] = ()
     """The subnet_id() of the subnets on its links without carrier."""
-    conntrack_full: bool = False
-    """Whether a full conntrack table explains its NotForwarding. It then drops new connections, but serves the open ones."""
+    unused_4: bool = False
     has_tunnel: bool = False
     """Whether it has set up its end of the tunnel, and so should answer tests through it."""
     drains: bool = False

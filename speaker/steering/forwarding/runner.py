@@ -240,7 +240,7 @@ class ConnectionForwarding:
             self._has_new_shares &= self._has_backlog
 
         drains = not self._has_plan or bool(self.drains.counts)
-        facts = replace(self.tunnel.state.steering_facts, conntrack_full=self._conntrack_full, drains=drains)
+        facts = replace(self.tunnel.state.steering_facts, drains=drains)
         self._publish(self.problems.steers(), facts)
         self._move_readiness.update(world, self.tunnel.state)
 
