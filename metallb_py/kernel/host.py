@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container
 from dataclasses import dataclass
 from ipaddress import IPv6Address
 from typing import Final, Protocol
@@ -39,8 +39,8 @@ class NftTable(Protocol):
     async def listing(self) -> str:
         """Return the table as text."""
 
-    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
-        """Return those of the numbers that are in a set."""
+    def contains(self, name: str, number: int) -> bool:
+        """Return whether a set has this number."""
 
     async def add(self, name: str, elements: Collection[object]) -> None:
         """Add elements to a set."""

@@ -218,8 +218,8 @@ class _NodeTable(Table):
         Gate.of_context.get().at_exit.append(self.close)
         stack.callback(self.close)
 
-    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
-        return _in_kernel(self._node, partial(super().contains, name, numbers))
+    def contains(self, name: str, number: int) -> bool:
+        return _in_kernel(self._node, partial(super().contains, name, number))
 
     def _bind(self) -> socket.socket:
         return _in_kernel(self._node, super()._bind)

@@ -168,8 +168,8 @@ class Comparison:
                     ttl = frame[22 if version == 4 else 21]
                     self.copies[len(frame) - 14] = Copy(gateway_of(frame[:6], version), ttl)
         with inside("a"):
-            stayed = Table(Kind("inet", 0, 0, "", "observer")).contains("stayed", [length])
-        return bool(stayed), self.copies.get(length)
+            stayed = Table(Kind("inet", 0, 0, "", "observer")).contains("stayed", length)
+        return stayed, self.copies.get(length)
 
     def _is_ours(self, frame: bytes) -> bool:
         destination: IPAddress = ip_address(frame[30:34] if self.net.version == 4 else frame[38:54])

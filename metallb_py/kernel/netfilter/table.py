@@ -13,17 +13,16 @@ import re
 import signal
 import socket
 import struct
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from metallb_py.kernel.netfilter import program, ruleset, tee
 from metallb_py.kernel.netfilter.program import ProgramError
 from metallb_py.kernel.netfilter.ruleset import FAMILIES, Kind, Outline, Ruleset
-from metallb_py.kernel.netlink.client import attribute, connect, exchange
+from metallb_py.kernel.netlink.client import attribute, c_string, connect, exchange, nested
 
 _NFT_MSG_GETSETELEM: Final = 0xA0D
-_NLA_F_NESTED: Final = 0x8000
 # The attributes of that message, from linux/netfilter/nf_tables.h.
 _TABLE: Final = 1
 _SET: Final = 2
@@ -95,26 +94,20 @@ class Table:
                 return ""
             raise
 
-    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
-        """Return those of the numbers that are in a set; none if it does not exist.
+    def contains(self, name: str, number: int) -> bool:
+        """Return whether a set exists and has this number.
 
         Netlink answers at once, without a lock. The `nft` program would read the whole set into memory first.
         """
-        elements = attribute(_VALUE, bytes(4))  # The request ends with these four bytes, which each number replaces.
+        elements = attribute(_VALUE, struct.pack("=I", number))
         for outer in (_KEY, _ELEMENT, _ELEMENTS):
-            elements = attribute(outer | _NLA_F_NESTED, elements)
-        table_name = attribute(_TABLE, f"{self._kind.name}\0".encode())
-        set_name = attribute(_SET, f"{name}\0".encode())
+            elements = nested(outer, elements)
         header = struct.pack("B3x", FAMILIES[self._kind.family])
-        request_without_number = header + table_name + set_name + elements[:-4]
-        present = set()
-        with connect(tee.NETLINK_NETFILTER) as netlink:
-            for number in numbers:
-                request = request_without_number + struct.pack("=I", number)
-                with suppress(FileNotFoundError):
-                    next(exchange(netlink, _NFT_MSG_GETSETELEM, request))
-                    present.add(number)
-        return present
+        request = header + attribute(_TABLE, c_string(self._kind.name)) + attribute(_SET, c_string(name)) + elements
+        with connect(tee.NETLINK_NETFILTER) as netlink, suppress(FileNotFoundError):
+            next(exchange(netlink, _NFT_MSG_GETSETELEM, request))
+            return True
+        return False
 
     async def add(self, name: str, elements: Collection[object]) -> None:
         """Add elements to a set, unless it has no room for them."""

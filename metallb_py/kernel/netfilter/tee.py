@@ -7,13 +7,23 @@ from typing import Final
 
 from config.model import IPAddress
 from metallb_py.kernel.netfilter.ruleset import FAMILIES, Kind, Tee
-from metallb_py.kernel.netlink.client import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST, attribute, c_string, connect, pack, replies
+from metallb_py.kernel.netlink.client import (
+    NLM_F_ACK,
+    NLM_F_CREATE,
+    NLM_F_REQUEST,
+    attribute,
+    c_string,
+    connect,
+    nested,
+    pack,
+    replies,
+)
 
 # linux/netfilter/nfnetlink.h, nf_tables.h and nf_tables_compat.h.
 NETLINK_NETFILTER: Final = 12
 _BATCH_BEGIN, _BATCH_END, _NEW_RULE, _DELETE_RULE = 0x10, 0x11, 0xA06, 0xA08
 _NFTABLES: Final = struct.pack("!2xH", 10)
-_APPEND, _NESTED = 0x800, 0x8000
+_APPEND: Final = 0x800
 _TABLE, _CHAIN, _EXPRESSIONS = 1, 2, 4
 _REGISTER: Final = (1).to_bytes(4)
 _META_PRIORITY: Final = (2).to_bytes(4)
@@ -28,7 +38,7 @@ def fill(kind: Kind, tee: Tee) -> None:
     )
     changes = [(_DELETE_RULE, 0, chain)]
     for priority, gateway in tee.gateways.items():
-        rule = attribute(_EXPRESSIONS | _NESTED, _copy_if(priority, gateway, tee.device))
+        rule = nested(_EXPRESSIONS, _copy_if(priority, gateway, tee.device))
         changes.append((_NEW_RULE, NLM_F_CREATE | _APPEND, chain + rule))
     messages = [pack(_BATCH_BEGIN, NLM_F_REQUEST, _NFTABLES)]
     for number, (verb, flags, payload) in enumerate(changes, 1):
@@ -42,12 +52,8 @@ def fill(kind: Kind, tee: Tee) -> None:
 def _copy_if(priority: int, gateway: IPAddress, device: str) -> bytes:
     """Return the expressions of a rule that copies the packets with this `meta priority` to a gateway."""
     load = attribute(1, _REGISTER) + attribute(2, _META_PRIORITY)
-    is_equal = (
-        attribute(1, _REGISTER) + attribute(2, bytes(4)) + attribute(3 | _NESTED, attribute(1, struct.pack("=I", priority)))
-    )
+    is_equal = attribute(1, _REGISTER) + attribute(2, bytes(4)) + nested(3, attribute(1, struct.pack("=I", priority)))
     settings = struct.pack("16s16s8x", gateway.packed, device.encode())  # struct xt_tee_tginfo
     target = attribute(1, c_string("TEE")) + attribute(2, (1).to_bytes(4)) + attribute(3, settings)
     expressions = (("meta", load), ("cmp", is_equal), ("target", target))
-    return b"".join(
-        attribute(1 | _NESTED, attribute(1, c_string(name)) + attribute(2 | _NESTED, data)) for name, data in expressions
-    )
+    return b"".join(nested(1, attribute(1, c_string(name)) + nested(2, data)) for name, data in expressions)

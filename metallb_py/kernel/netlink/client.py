@@ -26,6 +26,7 @@ IFLA_MASTER: Final = 10
 IFLA_LINKINFO: Final = 18
 IFF_LOWER_UP: Final = 0x10000
 RTM_GETLINK: Final = 18
+_NLA_F_NESTED: Final = 0x8000
 _NLMSG_ERROR: Final = 2
 _NLMSG_DONE: Final = 3
 _NLM_F_ACK_TLVS: Final = 0x200
@@ -136,6 +137,11 @@ def attribute(kind: int, value: bytes) -> bytes:
     """Return an attribute for a request."""
     header = _RTATTR.pack(_RTATTR.size + len(value), kind)
     return header + value.ljust(aligned(len(value)), b"\0")
+
+
+def nested(kind: int, attributes: bytes) -> bytes:
+    """Return an attribute that is marked as holding further ones."""
+    return attribute(kind | _NLA_F_NESTED, attributes)
 
 
 def aligned(length: int) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection
 from functools import partial
 from ipaddress import ip_interface, ip_network
 from pathlib import Path
@@ -158,9 +158,9 @@ class Nft:
         await self._run_nft()
         return "" if self._table is None else self._table.listing()
 
-    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
+    def contains(self, name: str, number: int) -> bool:
         table = self._table
-        return {number for number in numbers if table is not None and table.contains(name, number)}
+        return table is not None and table.contains(name, number)
 
     def close(self) -> None:
         self.loaded = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final, cast
@@ -81,8 +81,8 @@ class _Table:
     async def listing(self) -> str:
         return ""
 
-    def contains(self, name: str, numbers: Iterable[int]) -> set[int]:
-        return set()
+    def contains(self, name: str, number: int) -> bool:
+        return False
 
     async def add(self, name: str, elements: Collection[object]) -> None:
         pass

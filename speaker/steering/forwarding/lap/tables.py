@@ -90,7 +90,7 @@ class LapTables:
                 self._has_dup[version] = False
             on_error.pop_all()
         self._tables[version] = table
-        self.is_inherited |= self._wanted is None and bool(table.contains("lease", [0]))
+        self.is_inherited |= self._wanted is None and table.contains("lease", 0)
 
     def want(self, lap: Lap, *, is_urgent: bool) -> None:
         """Have these rules loaded."""
@@ -127,7 +127,7 @@ class LapTables:
                 self._is_urgent = True
                 self._on_lost()
         if self.loaded is not None and self.loaded.listens and not self.hears_clients:
-            self.hears_clients = any(table.contains("clients", [0]) for table in self._tables.values())
+            self.hears_clients = any(table.contains("clients", 0) for table in self._tables.values())
             self._environment.changed()
 
     async def _load(self) -> None:
