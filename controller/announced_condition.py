@@ -156,7 +156,6 @@ class AnnouncedConditions:
         self._lb_class = lb_class
         self._written: dict[ServiceKey, tuple[str, AnnouncedCondition | None]] = {}
         """The Service's version after our last write, and the condition that we wrote."""
-        client.on_restore.append(self._written.clear)
         self._unannounced_since: dict[ServiceKey, float] = {}
         """Since when each Service with an IP has been unannounced."""
         self._due: dict[ServiceKey, float] = {}
@@ -201,6 +200,10 @@ class AnnouncedConditions:
         stores.services.follow(
             lambda service: (service.recorded.addresses, service.announced, service.load_balancer), self._enqueue
         )
+
+    def restored(self) -> None:
+        """Forget the versions of our writes, because etcd was restored."""
+        self._written.clear()
 
     def tasks(self) -> Iterator[tuple[str, Callable[[], Awaitable[None]]]]:
         """Yield the name and coroutine function of each task."""

@@ -260,7 +260,7 @@ def _tasks(
     yield from watches(client, stores.node_stores, namespace=namespace, unsynced=lambda: stores.unsynced, **usual)
     if settings.gateway_addresses:
         yield "gateways", _after_first_try(leader_tasks.leadership, gateways.run)
-    yield from AnnouncedConditions(
+    conditions = AnnouncedConditions(
         client,
         stores,
         configuration,
@@ -268,7 +268,9 @@ def _tasks(
         get_logger("announcements"),
         lb_class=settings.lb_class,
         leads=leader_tasks.leadership.leads,
-    ).tasks()
+    )
+    client.on_restore.append(conditions.restored)
+    yield from conditions.tasks()
 
 
 def _after_first_try(leadership: LeaderElector, informer: Work) -> Work:

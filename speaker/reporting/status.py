@@ -140,11 +140,14 @@ class StatusReporter:
         self._service_of: dict[ObjectKey, ServiceKey] = {}
         self._before_restore: set[ObjectKey] = set()
         """The objects whose known version is from before a restore of etcd, and cannot be compared."""
-        client.on_restore.append(lambda: self._before_restore.update(self._service_of))
         self._complete = False
         self._reported: dict[ObjectRef, str] = {}
         self.wake = asyncio.Event()
         """Set when there may be something to write, also by the reflector of `store`."""
+
+    def restored(self) -> None:
+        """Distrust the versions of all known objects, because etcd was restored."""
+        self._before_restore.update(self._service_of)
 
     def changed(self, service: ServiceKey, before: Decision | None, after: Decision | None) -> None:
         """Record a changed layer 2 decision, and emit its Events."""

@@ -66,6 +66,7 @@ class ApiSubsystem:
         )
         self.l2_status = self._status_reporter(L2_STATUS)
         self.bgp_status = self._status_reporter(BGP_STATUS)
+        client.on_restore.extend([self.l2_status.restored, self.bgp_status.restored])
         self.endpoint_watch = self._watch_endpoints()
 
     def _watch_endpoints(self) -> Reflector[Any]:
