@@ -91,6 +91,16 @@ class JoinPhase(Enum):
     SETTLED = auto()
 
 
+class _Listing(Enum):
+    """What the API server says about other speaker Pods. Each list leads to ALONE or OTHERS."""
+
+    AWAITED = auto()
+    ALONE = auto()
+    """There is none. A held speaker is released after ALONE_S in this state."""
+    OTHERS = auto()
+    """There are some. If none answers, a held speaker is released after JOIN_WAIT_MAX_S in this state."""
+
+
 class JoinState:
     """The state machine that joins the memberlist cluster. Each input returns the effects that are due; so does tick().
 
@@ -102,7 +112,9 @@ class JoinState:
     def __init__(self, rng: Rng) -> None:
         self.phase = JoinPhase.HELD
         self._rng = rng
-        self._others: Mapping[IPAddress, NodeName] | None = None
+        self._others: Mapping[IPAddress, NodeName] = {}
+        self._listing = _Listing.AWAITED
+        self._listing_since = 0.0
         self._others_may_be_off = False
         self._members: frozenset[NodeName] = frozenset()
         self._in_flight: set[IPAddress] = set()
@@ -116,8 +128,6 @@ class JoinState:
         self._most_members = 1
         self._settles_at: float | None = None
         """When the membership counts as settled, unless it grows again; None if it has not grown lately."""
-        self._alone_since: float | None = None
-        self._listed_since: float | None = None
         self._answered_at: float | None = None
         self._next_round_at: float | None = None
         self._next_batch_at: float | None = None
@@ -127,9 +137,9 @@ class JoinState:
         """Why this starting speaker must not announce IPs yet; empty once it may."""
         if self.phase is not JoinPhase.HELD:
             return ""
-        if self._others is None:
+        if self._listing is _Listing.AWAITED:
             return "the API server has not listed the speaker Pods yet"
-        if not self._others:
+        if self._listing is _Listing.ALONE:
             return f"no other speaker Pod is known; waiting {ALONE_S:g} s in case one appears"
         if self._forming and len(self._members) > 1:
             return "the other speakers are still starting"
@@ -145,17 +155,13 @@ class JoinState:
 
         Their nodes `may_be_off` if this one has just booted, or if none of them is Ready.
         """
-        previous = self._others or {}
+        previous = self._others
         self._others = others
         self._others_may_be_off = may_be_off
-        if others:
-            self._alone_since = None
-            if self._listed_since is None:
-                self._listed_since = now
-        else:
-            self._listed_since = None
-            if self._alone_since is None:
-                self._alone_since = now
+        listing = _Listing.OTHERS if others else _Listing.ALONE
+        if listing is not self._listing:
+            self._listing = listing
+            self._listing_since = now
         if others.keys() - previous.keys():
             self._next_round_at = now  # A new Pod is contacted at once.
         return self.tick(now)
@@ -209,12 +215,12 @@ class JoinState:
     def _release_times(self) -> list[float]:
         """Return the deadlines at which this speaker may stop waiting for other members and begin to announce."""
         times = []
-        if self._alone_since is not None:
-            times.append(self._alone_since + ALONE_S)
+        if self._listing is _Listing.ALONE:
+            times.append(self._listing_since + ALONE_S)
         if self._is_growing():
             return times
-        if self._listed_since is not None:
-            times.append(self._listed_since + self._wait_limit_s())
+        if self._listing is _Listing.OTHERS:
+            times.append(self._listing_since + self._wait_limit_s())
         if self._answered_at is not None and self._next_batch_at is None:
             times.append(self._answered_at + SETTLE_S)
         return times
@@ -261,7 +267,7 @@ class JoinState:
     def _end_round(self, now: float) -> None:
         """Stop contacting Pods once enough have answered or most are members; schedule the next round when all attempts end."""
         late = self._answered_at is not None and now >= self._answered_at + AFTER_ANSWER_S
-        most_are_members = 2 * len(self._members) > len(self._others or {})
+        most_are_members = 2 * len(self._members) > len(self._others)
         if late or self._answers >= ANSWERS_NEEDED or most_are_members:
             self._next_batch_at = None
         if not self._in_flight and self._next_batch_at is None:
@@ -276,8 +282,7 @@ class JoinState:
         was_alone = self._has_ever_lost_member and len(self._members) == 1
         if not was_alone:
             return []
-        pods = self._others or {}
-        returned = [address for address, node in pods.items() if node in names]
+        returned = [address for address, node in self._others.items() if node in names]
         return [Join(tuple(returned[:1]))] if returned else []
 
     def _change_members(self, names: frozenset[NodeName], now: float) -> None:
@@ -285,7 +290,7 @@ class JoinState:
         self._members = names
         self._has_ever_lost_member |= bool(lost)
         # Growth must not hold back announcements for ever.
-        waited_too_long = self._listed_since is not None and now >= self._listed_since + 2 * JOIN_WAIT_MAX_S
+        waited_too_long = self._listing is _Listing.OTHERS and now >= self._listing_since + 2 * JOIN_WAIT_MAX_S
         may_wait = self.phase is JoinPhase.RELEASED or (self.phase is JoinPhase.HELD and not waited_too_long)
         if len(names) > self._most_members and may_wait:
             self._most_members = len(names)
@@ -298,12 +303,11 @@ class JoinState:
 
     def _recently_lost(self, now: float) -> bool:
         """Return whether a speaker whose Pod still exists has recently dropped out of memberlist."""
-        pods = self._others or {}
-        loss_times = (self._lost_at[node] for node in pods.values() if node in self._lost_at)
+        loss_times = (self._lost_at[node] for node in self._others.values() if node in self._lost_at)
         return any(now - lost_at <= LOST_FOR_S for lost_at in loss_times)
 
     def _is_majority(self) -> bool:
-        speaker_count = 1 + len(self._others or {})
+        speaker_count = 1 + len(self._others)
         return 2 * len(self._members) > speaker_count
 
     def _is_searching(self, now: float) -> bool:
@@ -321,29 +325,28 @@ class JoinState:
         left_to_others = self.phase is not JoinPhase.HELD and not self._search and self._is_majority()
         if left_to_others:
             return []
-        pods = self._others or {}
-        outside = [address for address, node in pods.items() if node not in self._members]
+        outside = [address for address, node in self._others.items() if node not in self._members]
         return [address for address in outside if address not in self._in_flight]
 
     def _is_growing(self) -> bool:
         return self._forming and self._settles_at is not None
 
     def _release(self, now: float) -> Released | None:
-        if self._others is None:
+        if self._listing is _Listing.AWAITED:
             return None
         if self._others and not self._in_flight and not self._missing():
             return Released(ReleaseCause.JOINED, "all listed speakers are members")
         if self._is_growing():
             all_joined = bool(self._others) and self._members.issuperset(self._others.values())
             return Released(ReleaseCause.JOINED, "all listed speakers are members") if all_joined else None
-        overdue = self._listed_since is not None and now >= self._listed_since + self._wait_limit_s()
+        overdue = self._listing is _Listing.OTHERS and now >= self._listing_since + self._wait_limit_s()
         waited_for_more_answers = self._answered_at is not None and now >= self._answered_at + SETTLE_S
         answered_and_done = self._answered_at is not None and not self._in_flight
         joined_by_others = len(self._members) > 1 and self._settles_at is None
         has_joined = waited_for_more_answers or answered_and_done or joined_by_others
         if has_joined and (self._next_batch_at is None or overdue):
             return Released(ReleaseCause.JOINED, f"{len(self._members)} members")
-        if self._alone_since is not None and now >= self._alone_since + ALONE_S:
+        if self._listing is _Listing.ALONE and now >= self._listing_since + ALONE_S:
             return Released(ReleaseCause.ALONE, f"no other speaker Pod was listed for {ALONE_S:g} s")
         if overdue and self._others_seem_off():
             return Released(ReleaseCause.OTHERS_OFF, f"{len(self._others)} speaker Pods are listed, but their nodes seem off")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from enum import Enum, auto
 from typing import Final
 
 from config.model import NodeName
@@ -21,6 +22,24 @@ _REFUTED_WITHIN_S: Final = 0.5
 """A member counts as unreached once it has been suspected for this long. A shorter suspicion may come from a slow link."""
 
 
+class _OwnLink(Enum):
+    """Whether this node's link cuts it off.
+
+    state              event                                   next state
+    any                the link fails, and a member is dead    AWAY, unless this node may only be deaf
+    WORKS              the link fails                          FAILS
+    FAILS              it works again                          WORKS
+    AWAY               it works again, but there is no member  RETURNING
+    RETURNING          it fails again                          AWAY
+    AWAY, RETURNING    it works, and there is a member         WORKS
+    """
+
+    WORKS = auto()
+    FAILS = auto()
+    AWAY = auto()
+    RETURNING = auto()
+
+
 class Dropouts:
     """Collects evidence that a loss of contact was this node's own outage.
 
@@ -28,15 +47,22 @@ class Dropouts:
     """
 
     def __init__(self, peers: PeerTable) -> None:
-        self.is_away = False
-        """Whether this node's link has failed for so long that the others have taken its IPs."""
         self._peers = peers
         self._missed_at: dict[NodeName, float] = {}
-        self._link_fails = False
+        self._link = _OwnLink.WORKS
         self._link_recovered_at = -math.inf
         self._router_silent_at = -math.inf
         self._session_lost_at = -math.inf
         self._sessions_down: frozenset[int] = frozenset()
+
+    @property
+    def is_away(self) -> bool:
+        """Whether this node's link has failed for so long that the others have taken its IPs."""
+        return self._link in {_OwnLink.AWAY, _OwnLink.RETURNING}
+
+    @property
+    def _link_fails(self) -> bool:
+        return self._link in {_OwnLink.FAILS, _OwnLink.AWAY}
 
     def on_member_missed(self, node: NodeName, now: float) -> None:
         """Record that a member is suspected or dead, or was so until now."""
@@ -58,15 +84,17 @@ class Dropouts:
         link_fails = not has_carrier or (router_is_silent and is_in_minority)
         if self._link_fails and not link_fails:
             self._link_recovered_at = now
-        self._link_fails = link_fails
 
         # A node that hears nobody will soon declare its remaining members dead, and would then take back any IPs that it
         # has yielded to them. So it does not count as away yet.
         may_be_deaf = has_carrier and hears_nobody and bool(self._peers.members)
-        if link_fails and dead_count and not may_be_deaf:
-            self.is_away = True
-        elif not link_fails and self._peers.members:
-            self.is_away = False
+        if link_fails:
+            has_lost_ips = self.is_away or (dead_count > 0 and not may_be_deaf)
+            self._link = _OwnLink.AWAY if has_lost_ips else _OwnLink.FAILS
+        elif self.is_away and not self._peers.members:
+            self._link = _OwnLink.RETURNING
+        else:
+            self._link = _OwnLink.WORKS
 
     def follow_sessions(self, down: Collection[int], now: float) -> None:
         """Record the BGP sessions that are not established."""
