@@ -16,11 +16,12 @@ from hypothesis import strategies as st
 
 from config.model import Config, InterfaceName, IPAddress, L2Advertisement, PoolName, ServiceKey
 from controller.decide.ipam.ledger import Ledger
-from controller.decide.plan import Change, Decision, Outcome, Planner, plan
+from controller.decide.plan import Change, Decision, Outcome, Planner
 from controller.decide.pool_changes import NO_DOUBT, Doubt
 from controller.decide.sharing import Sharing, conflict
 from controller.decide.world import NO_NODES, NOTHING_RECORDED, FamilyPolicy, Nodes, Recorded, Service
 from tests.support.builders import a_config, a_pool, a_service, a_use, a_world, addresses
+from tests.support.controller.planners import plan
 from tests.support.marks import LONG
 
 UNTIMED = settings(max_examples=int(os.environ.get("EXAMPLES", "200" if LONG else "60")))  # EXAMPLES=100000 is the long form.

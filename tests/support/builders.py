@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from types import MappingProxyType
 from typing import Any
@@ -10,9 +11,10 @@ from typing import Any
 from config.model import Config, IPAddress, Pool, PoolName, Selector, ServiceKey
 from config.reservations import RESERVED_FOR, read
 from config.values import parse_range, parse_ranges
-from controller.decide.plan import World
+from controller.decide.pool_changes import NO_DOUBT, Doubt
+from controller.decide.retention import RetentionEntry
 from controller.decide.sharing import NOT_SHARED, Sharing
-from controller.decide.world import FamilyPolicy, Recorded, Service
+from controller.decide.world import NO_NODES, FamilyPolicy, Nodes, Recorded, Service
 
 NAMESPACE = "metallb-system"
 
@@ -116,6 +118,27 @@ def a_service(
             addresses(holds), None if pool is None else PoolName(pool), plain, noted_ips=addresses(holds if pool else "")
         ),
     )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class World:
+    """All inputs of a plan.
+
+    Attributes:
+        lb_class: selects the managed Services (config/lb_class.py).
+        quotas: the maximum number of distinct IPs, by namespace.
+        retention: the entries that an earlier controller process stored.
+        now: the time in Unix seconds.
+    """
+
+    config: Config
+    services: Mapping[ServiceKey, Service]
+    lb_class: str = ""
+    quotas: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}), hash=False)
+    retention: Mapping[ServiceKey, RetentionEntry] = field(default_factory=lambda: MappingProxyType({}), hash=False)
+    now: float = 0.0
+    nodes: Nodes = NO_NODES
+    doubt: Doubt = NO_DOUBT
 
 
 def a_world(*services: Service, config: Config | None = None, lb_class: str = "") -> World:

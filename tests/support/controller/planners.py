@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from config.model import Config
+from config.model import Config, ServiceKey
 from controller.decide.plan import Change, Decision, Planner
 from controller.decide.world import Service
 from controller.retention_store import decoded, encoded
-from tests.support.builders import a_config, a_pool
+from tests.support.builders import World, a_config, a_pool
 
 POOL = a_config(a_pool("default", "10.0.0.0/30"))
+
+
+def plan(world: World) -> Mapping[ServiceKey, Decision]:
+    """Decide everything from scratch. Tests compare the Planner's incremental results with it."""
+    everything = Change(
+        services=world.services,
+        config=world.config,
+        quotas=world.quotas,
+        retention=world.retention,
+        now=world.now,
+        nodes=world.nodes,
+        doubt=world.doubt,
+    )
+    decisions = Planner(world.lb_class).handle(everything)
+    return {decision.service: decision for decision in decisions}
 
 
 def planner(*services: Service, config: Config = POOL, lb_class: str = "") -> Planner:

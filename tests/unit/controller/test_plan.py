@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from config.model import Config, PoolName, Requirement, Selector, ServiceKey
-from controller.decide.plan import Change, Decision, Outcome, Planner, plan
+from controller.decide.plan import Change, Decision, Outcome, Planner
 from controller.decide.reason import Reason, ServiceEvent
 from controller.decide.sharing import NOT_SHARED
 from controller.decide.world import AssignedCondition, FamilyPolicy, Recorded, Service
 from controller.decide.writes import Write
 from tests.support.builders import a_config, a_pool, a_service, a_world, addresses
-from tests.support.controller.planners import POOL, UnreadableLabels, decided, ips, planner
+from tests.support.controller.planners import POOL, UnreadableLabels, decided, ips, plan, planner
 
 DUAL = a_config(a_pool("default", "10.0.0.0/30,fc00::/126"))
 ONE_OF_EACH = a_pool("default", "10.0.0.0/32,fc00::/128")

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from config.model import Config, PoolName, ServiceKey
-from controller.decide.plan import Change, Decision, plan
+from controller.decide.plan import Change, Decision
 from controller.decide.pool_changes import ARRIVAL_S, CONFIRM_S, NO_DOUBT, Doubt, PoolChanges
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import Service
 from tests.support.builders import a_config, a_pool, a_service, a_world, addresses
-from tests.support.controller.planners import ips, planner
+from tests.support.controller.planners import ips, plan, planner
 
 A, B = a_pool("a", "10.0.0.0/30"), a_pool("b", "10.0.1.0/30")
 WEB = a_service(holds="10.0.0.2", pool="a")

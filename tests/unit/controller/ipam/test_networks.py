@@ -10,10 +10,11 @@ import msgspec
 from config.model import BgpAdvertisement, Config, InterfaceName, L2Advertisement, PoolName
 from config.values import show_range
 from controller.decide.ipam.unusable import NO_PROBLEM_IPS, ProblemIPs, find_problem_ips, problems
-from controller.decide.plan import Change, Decision, Outcome, Planner, plan
+from controller.decide.plan import Change, Decision, Outcome, Planner
 from controller.decide.reason import Reason
 from controller.decide.world import Nodes, Service
 from tests.support.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
+from tests.support.controller.planners import plan
 
 MAIN = PoolName("main")
 

@@ -10,11 +10,12 @@ from config.model import Config, ServiceKey
 from config.problem import Severity
 from controller.decide.ipam.ledger import Ledger, Usage
 from controller.decide.ipam.unusable import find_problem_ips, problems
-from controller.decide.plan import Change, Decision, Outcome, Planner, plan
+from controller.decide.plan import Change, Decision, Outcome, Planner
 from controller.decide.reason import Reason
 from controller.decide.retention import RetentionEntry
 from controller.decide.world import Nodes, Service
 from tests.support.builders import NAMESPACE, a_config, a_pool, a_service, a_world, addresses
+from tests.support.controller.planners import plan
 
 CONFIG = a_config(a_pool("main", "192.168.20.10-192.168.20.55"))
 NODES = Nodes(frozenset(addresses("192.168.20.11 192.168.20.12 192.168.20.13 fd00::1")))
