@@ -15,7 +15,7 @@ from metallb_py.kube.rbac import is_rbac_ready
 from metallb_py.kube.resources import CONFIG_MAPS
 from metallb_py.telemetry.log_protocol import Logger
 from speaker.bgp.advertising.routes import BgpDecision
-from speaker.bgp.peers.neighbors import NO_ROUTER
+from speaker.bgp.peers.peering import NO_ROUTER
 from speaker.decide.world import Service
 from speaker.reporting.metrics import BGP, Metrics
 from speaker.reporting.status import StatusReporter, desired_bgp_status

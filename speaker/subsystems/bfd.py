@@ -9,7 +9,7 @@ from config.model import PeerName
 from metallb_py.status.bgp import BfdStatus
 from speaker import optional
 from speaker.bgp.exabgp.supervisor import Supervisor
-from speaker.bgp.peers.neighbors import Peering
+from speaker.bgp.peers.model import Peering
 from speaker.subsystems.context import Context
 
 

@@ -11,7 +11,7 @@ from speaker.admission.runner import Admission
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.peers import node_facts
-from speaker.bgp.peers.neighbors import NodeFacts
+from speaker.bgp.peers.model import NodeFacts
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.session_watch import SessionWatch
 from speaker.reporting.bgp import BgpReport, warn_about_bgpextras

@@ -13,7 +13,7 @@ from metallb_py.kube.configuration_state import STATES
 from metallb_py.kube.errors import KubeError, NotFound
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.reasons import describe_down_reason
-from speaker.bgp.peers.neighbors import NO_ROUTER
+from speaker.bgp.peers.peering import NO_ROUTER
 from speaker.health.sessions.lost_sessions import OtherSession, had_any_session, missing_sessions, why_lost
 from speaker.inputs.observe import Observer
 from speaker.subsystems.context import Context

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from config.model import PeerName
 from lab.routers import model as router
 from speaker.bgp.model import Family, Neighbor
-from speaker.bgp.peers.neighbors import Bfd, Peering
+from speaker.bgp.peers.model import Bfd, Peering
 from speaker.bgp.sessions.bfd_watch import PathWatch
 from tests.interop.bgp import Running
 from tests.interop.neighbors import FOUR, SIX, TO_BIRD, TO_FRR

@@ -16,7 +16,7 @@ from config.problem import Problem, Severity
 from lab.routers.model import ReceivedRoute
 from speaker.bgp.advertising.routes import BgpDecision
 from speaker.bgp.announcer import Announcer
-from speaker.bgp.peers.neighbors import NodeFacts, Peering
+from speaker.bgp.peers.model import NodeFacts, Peering
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.bfd_watch import PathWatch
 from speaker.bgp.state import NeighborState

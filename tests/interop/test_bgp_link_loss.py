@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from lab.routers.model import Kind, Neighbor, Router
 from lab.routers.process import started
 from speaker.bgp.model import Route
-from speaker.bgp.peers.neighbors import RECOMMENDED_HOLD_TIME_S
+from speaker.bgp.peers.peering import RECOMMENDED_HOLD_TIME_S
 from tests.interop.bfd_neighbors import BIRD_NEAR, FRR_NEAR, ROUTES, watched, watching
 from tests.interop.bgp import running
 from tests.interop.peers import BIRD_NS, FRR_NS, GOBGP_NS, packet_loss, wired

@@ -19,7 +19,8 @@ from lab.routers.process import Daemon, started
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Neighbor, NeighborKey, Prefix, Route
-from speaker.bgp.peers.neighbors import NodeFacts, resolve_peerings
+from speaker.bgp.peers.model import NodeFacts
+from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.health import ConnectResult
 from speaker.bgp.sessions.probe import probe

@@ -19,7 +19,8 @@ from lab.routers.process import Daemon, started
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Prefix, Route
-from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
+from speaker.bgp.peers.model import NodeFacts, PeeringSet
+from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
 from tests.interop.bgp import Running, running

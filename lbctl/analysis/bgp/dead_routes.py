@@ -14,7 +14,7 @@ from lbctl.analysis.findings import Finding
 from lbctl.analysis.planners.prediction import compiled
 from lbctl.analysis.services.announcements import Announcers, bgp_reports, speaker_state
 from lbctl.facts.model import Facts
-from speaker.bgp.peers.neighbors import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
+from speaker.bgp.peers.peering import HOLD_TIME_S, RECOMMENDED_HOLD_TIME_S
 
 _TIMERS: Final = f"Or use BFD, or set the BGPPeer's spec.holdTime to {RECOMMENDED_HOLD_TIME_S}s."
 

@@ -18,7 +18,7 @@ from lbctl.documents.trees import at
 from lbctl.facts.model import Facts
 from metallb_py.status.bgp import BfdStatus
 from speaker.bgp.peers.model import Bfd, Peering
-from speaker.bgp.peers.neighbors import HOLD_TIME_S
+from speaker.bgp.peers.peering import HOLD_TIME_S
 from speaker.decide import plan, serving, sharing
 from speaker.decide.world import World
 

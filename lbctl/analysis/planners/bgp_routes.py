@@ -30,7 +30,8 @@ from speaker.bgp.advertising.routes import decide
 from speaker.bgp.advertising.sharing import with_shared_endpoints
 from speaker.bgp.advertising.verdicts import peer_verdicts
 from speaker.bgp.peers import node_facts_status
-from speaker.bgp.peers.neighbors import LAST_VALID_STAYS, NodeFacts, PeeringSet, resolve_peerings
+from speaker.bgp.peers.model import NodeFacts, PeeringSet
+from speaker.bgp.peers.neighbors import LAST_VALID_STAYS, resolve_peerings
 from speaker.decide import election
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy, World
 

@@ -11,7 +11,7 @@ from config.model import PeerName
 from config.problem import Problem, Severity
 from speaker.bgp.advertising.routes import BgpDecision, filter_reason, format_prefixes
 from speaker.bgp.model import Prefix
-from speaker.bgp.peers.neighbors import Peering, PeeringSet
+from speaker.bgp.peers.model import Peering, PeeringSet
 from speaker.decide.reason import Reason
 
 

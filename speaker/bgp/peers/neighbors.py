@@ -25,22 +25,9 @@ from speaker.bgp.exabgp import config_file
 from speaker.bgp.peers.addresses import (
     link_local_address,
 )
-from speaker.bgp.peers.model import Bfd, NodeFacts, Peering, PeeringSet
-from speaker.bgp.peers.peering import HOLD_TIME_S, NO_ROUTER, RECOMMENDED_HOLD_TIME_S, RESERVED_AS, Resolution, resolve_peer
+from speaker.bgp.peers.model import NodeFacts, Peering, PeeringSet
+from speaker.bgp.peers.peering import Resolution, resolve_peer
 from speaker.bgp.peers.router_ids import with_distinct_router_ids
-
-__all__ = [
-    "HOLD_TIME_S",
-    "LAST_VALID_STAYS",
-    "NO_ROUTER",
-    "RECOMMENDED_HOLD_TIME_S",
-    "RESERVED_AS",
-    "Bfd",
-    "NodeFacts",
-    "Peering",
-    "PeeringSet",
-    "resolve_peerings",
-]
 
 LAST_VALID_STAYS: Final = "the session keeps its last valid settings until this speaker restarts"
 

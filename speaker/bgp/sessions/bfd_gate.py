@@ -29,7 +29,7 @@ import msgspec
 
 from speaker.bfd.messages import Notification, PathName, SessionEnded, SessionSpec, StateChanged, Status
 from speaker.bgp.model import Neighbor, NeighborKey
-from speaker.bgp.peers.neighbors import Bfd, Peering
+from speaker.bgp.peers.model import Bfd, Peering
 
 BLOCK_MAX_S: Final = 60.0
 """The longest block. After it the BGP session is tried, whatever BFD and the probes say."""

@@ -25,7 +25,7 @@ from speaker.bfd.hub import MULTIHOP_PORT, SINGLE_HOP_PORT
 from speaker.bfd.messages import Notification, PathName, SendFailed, SessionStatus, StateChanged, Status
 from speaker.bgp.exabgp.supervisor import Supervisor
 from speaker.bgp.model import Neighbor, NeighborKey
-from speaker.bgp.peers.neighbors import Peering
+from speaker.bgp.peers.model import Peering
 from speaker.bgp.sessions.bfd_gate import PROBE_INTERVAL_S, BfdGate
 from speaker.bgp.sessions.health import REPORT_INTERVAL_S, ConnectResult
 from speaker.bgp.sessions.probe import Connect, connect_by_tcp

@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.model import Neighbor
 from speaker.bgp.notifications import meaning
-from speaker.bgp.peers.neighbors import Peering
+from speaker.bgp.peers.model import Peering
 from speaker.bgp.state import NeighborState
 
 Labels = dict[str, str]

@@ -27,7 +27,8 @@ from metallb_py.kernel.timer import wait_until
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.reasons import describe_down_reason, is_own_decision
 from speaker.bgp.losses import Losses
-from speaker.bgp.peers.neighbors import NO_ROUTER, Peering
+from speaker.bgp.peers.model import Peering
+from speaker.bgp.peers.peering import NO_ROUTER
 from speaker.bgp.sessions.health import (
     DIAGNOSIS_INTERVAL_S,
     REPORT_AFTER_S,

@@ -11,7 +11,7 @@ from controller import status_view
 from lbctl.analysis.planners.changes import Outcome, applied, deleted, outcome, with_node
 from lbctl.commands import diff
 from speaker.bgp.peers import node_facts_status
-from speaker.bgp.peers.neighbors import NodeFacts
+from speaker.bgp.peers.model import NodeFacts
 from speaker.decide.health import Check, Fault, NodeHealth, peer_id
 from speaker.health import status as health_status
 from tests.support import builders

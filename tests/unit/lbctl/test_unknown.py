@@ -16,7 +16,7 @@ from lbctl.analysis.planners.changes import applied, outcome
 from lbctl.commands import doctor, explain, peers, pools, status
 from lbctl.facts.api import CONFIG_KINDS, kinds
 from lbctl.facts.model import Facts
-from speaker.bgp.peers.neighbors import RECOMMENDED_HOLD_TIME_S
+from speaker.bgp.peers.peering import RECOMMENDED_HOLD_TIME_S
 from speaker.decide.health import Check, Fault, NodeHealth
 from speaker.health import status as health_status
 from tests.support.lbctl.clusters import (

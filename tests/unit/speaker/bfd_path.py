@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from speaker.bfd.messages import PathName, StateChanged
-from speaker.bgp.peers.neighbors import Bfd, Peering
+from speaker.bgp.peers.model import Bfd, Peering
 from tests.support.speaker.bgp.neighbors import ROUTER
 
 BFD = Bfd(

@@ -15,7 +15,8 @@ from config.problem import Severity
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Route
-from speaker.bgp.peers.neighbors import NodeFacts, resolve_peerings
+from speaker.bgp.peers.model import NodeFacts
+from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.world import Cluster, Node, Service
 
 Object = Mapping[str, Any]

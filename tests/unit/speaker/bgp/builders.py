@@ -11,7 +11,8 @@ from config.model import BgpAdvertisement, Community, Config, InterfaceName, Nod
 from speaker.bgp.advertising.route_table import RouteTable
 from speaker.bgp.advertising.routes import decide
 from speaker.bgp.model import Route
-from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet, resolve_peerings
+from speaker.bgp.peers.model import NodeFacts, PeeringSet
+from speaker.bgp.peers.neighbors import resolve_peerings
 from speaker.decide.world import Cluster, Node, Service
 from tests.support.builders_speaker import a_pool, a_service
 

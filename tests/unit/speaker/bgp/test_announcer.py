@@ -17,7 +17,7 @@ from speaker.bgp import announcer
 from speaker.bgp.announcer import Announcer
 from speaker.bgp.exabgp.api import Negotiated, PeerNotification, PeerOpen, StateChange, decode
 from speaker.bgp.model import Family
-from speaker.bgp.peers.neighbors import Peering
+from speaker.bgp.peers.model import Peering
 from speaker.bgp.peers.router_watch import RouterWatch
 from speaker.bgp.sessions.session_metrics import SessionMetrics
 from speaker.decide.world import Node

@@ -20,7 +20,8 @@ from config.problem import Problem, Severity
 from speaker.bgp.exabgp.config_file import render
 from speaker.bgp.model import Family, Neighbor
 from speaker.bgp.peers import node_facts_status
-from speaker.bgp.peers.neighbors import Bfd, NodeFacts, Peering, PeeringSet, resolve_peerings
+from speaker.bgp.peers.model import Bfd, NodeFacts, Peering, PeeringSet
+from speaker.bgp.peers.neighbors import resolve_peerings
 from tests.support.builders_speaker import labelled
 
 FOUR, SIX = ip_address("192.0.2.1"), ip_address("2001:db8:1::1")

@@ -25,7 +25,7 @@ from speaker.bgp.exabgp import api
 from speaker.bgp.exabgp.config_file import render
 from speaker.bgp.exabgp.rib import Command, ExaBgpSessions
 from speaker.bgp.model import Route
-from speaker.bgp.peers.neighbors import NodeFacts, PeeringSet
+from speaker.bgp.peers.model import NodeFacts, PeeringSet
 from speaker.decide.reason import Reason
 from speaker.decide.world import Cluster, Node, Service, TrafficPolicy
 from tests.support.builders_speaker import a_service, labelled
