@@ -38,17 +38,19 @@ class Lan:
             return stack.enter_context(sockets.listen(interface.name, ethertype, program))
 
         self._ip = ip
-        self.heartbeat_socket = listen(heartbeat.ETHERTYPE, *_has(heartbeat.ETHERNET_HEADER, heartbeat.prefix(ip)))
+        self.heartbeat_socket = listen(heartbeat.ETHERTYPE, *bpf.has_octets(heartbeat.ETHERNET_HEADER, heartbeat.prefix(ip)))
         destination = bpf.IPV4_TARGET_OFFSET if ip.version == 4 else bpf.IPV6_DESTINATION_OFFSET
-        self._traffic_socket = listen(IP_ETHERTYPE[ip.version], *_has(destination, ip.packed))
+        self._traffic_socket = listen(IP_ETHERTYPE[ip.version], *bpf.has_octets(destination, ip.packed))
         self._traffic_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # The minimum, since one packet is enough.
         if ip.version == 4:
             self.copy_socket = listen(arp.ETHERTYPE_ARP, *is_copy(ip))
-            self._neighbor_socket = listen(arp.ETHERTYPE_ARP, *_has(bpf.SENDER_OFFSET, ip.packed))
+            self._neighbor_socket = listen(arp.ETHERTYPE_ARP, *bpf.has_octets(bpf.SENDER_OFFSET, ip.packed))
         else:
             self.copy_socket = listen(ndp.ETHERTYPE_IPV6, *is_copy(ip))
             advertisement = bpf.LOAD_BYTE, bpf.ICMP_TYPE_OFFSET, ndp.ADVERTISEMENT
-            self._neighbor_socket = listen(ndp.ETHERTYPE_IPV6, advertisement, *_has(bpf.IPV6_TARGET_OFFSET, ip.packed))
+            self._neighbor_socket = listen(
+                ndp.ETHERTYPE_IPV6, advertisement, *bpf.has_octets(bpf.IPV6_TARGET_OFFSET, ip.packed)
+            )
             groups = stack.enter_context(closing(sockets.MulticastGroups(InterfaceName(interface.name))))
             groups.want({ndp.solicited_node(ip.packed)})
 
@@ -106,18 +108,9 @@ def is_copy(ip: IPAddress) -> list[Check]:
     """Return the checks of a socket filter for the copies of heartbeats."""
     magic = bpf.LOAD_HALF, heartbeat.SUMMARY_OFFSETS[ip.version], int.from_bytes(heartbeat.SUMMARY_MAGIC)
     if ip.version == 4:
-        return [magic, *_has(bpf.TARGET_OFFSET, ip.packed)]
+        return [magic, *bpf.has_octets(bpf.TARGET_OFFSET, ip.packed)]
     not_routed = bpf.LOAD_HALF, bpf.NEXT_HEADER_OFFSET, ndp.ICMPV6 << 8 | ndp.HOP_LIMIT
-    return [not_routed, magic, *_has(bpf.IPV6_TARGET_OFFSET, ip.packed)]
-
-
-def _has(offset: int, expected: bytes) -> list[Check]:
-    """Return the checks that a frame has these octets at an offset, one for each four octets."""
-    checks = []
-    for start in range(0, len(expected), 4):
-        word = int.from_bytes(expected[start : start + 4])
-        checks.append((bpf.LOAD_WORD, offset + start, word))
-    return checks
+    return [not_routed, magic, *bpf.has_octets(bpf.IPV6_TARGET_OFFSET, ip.packed)]
 
 
 def _send(through: socket.socket, frame: bytes) -> None:

@@ -93,15 +93,15 @@ def parse_name(text: str, remedy: str) -> str:
 INT64_MAX: Final = 2**63 - 1
 
 
-def parse_uint(text: str, highest: int = INT64_MAX) -> int:
-    """Parse a decimal integer from 0 to `highest`.
+def parse_uint(text: str) -> int:
+    """Parse a decimal integer from 0 to INT64_MAX.
 
     Raises:
         TextError: it is not a number, or too large.
     """
-    remedy = f"use an integer from 0 to {highest}"
+    remedy = f"use an integer from 0 to {INT64_MAX}"
     check_length(text, 20, remedy)
     is_number = text.isascii() and text.isdecimal()
-    if not is_number or int(text) > highest:
+    if not is_number or int(text) > INT64_MAX:
         raise TextError(f"{quoted(text)} is not an integer in range", remedy)
     return int(text)

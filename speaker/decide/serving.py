@@ -13,7 +13,7 @@ from config.model import IPAddress, NodeName
 from speaker.decide import election, memo
 from speaker.decide.health import Penalty
 from speaker.decide.peer_table import Routes, routes
-from speaker.decide.world import Service, TrafficPolicy, World
+from speaker.decide.world import TrafficPolicy, World
 
 
 class Via(Enum):
@@ -86,14 +86,10 @@ def _fails_health_check(node: NodeName, ip: IPAddress, world: World, via: Via) -
     return False
 
 
-def _services_at(ip: IPAddress, world: World) -> list[Service]:
-    return [world.services[key] for key in world.sharers.get(ip, ()) if key in world.services]
-
-
 def _advertisement_names(ip: IPAddress, world: World) -> set[tuple[str, ...]]:
     """Return the L2Advertisements of each Service on an IP."""
     names = set()
-    for service in _services_at(ip, world):
+    for service in world.services_at(ip):
         match = election.match_advertisements(service, world.cluster)
         if isinstance(match, election.Match):
             names.add(tuple(advertisement.name for advertisement in match.advertisements))
@@ -112,7 +108,7 @@ def nodes_with_endpoints(ip: IPAddress, world: World) -> Collection[NodeName] | 
 
 
 def _nodes_with_endpoints(ip: IPAddress, world: World) -> Collection[NodeName] | None:
-    services = _services_at(ip, world)
+    services = world.services_at(ip)
     if any(service.policy is TrafficPolicy.CLUSTER for service in services):
         return None
     if len(services) == 1:

@@ -102,24 +102,16 @@ def _filters(gateway: IPAddress) -> dict[Sign, list[tuple[int, int, int]]]:
 
     Each kind of frame has a socket of its own, so that a flood of broadcasts cannot crowd out a reply.
     """
-
-    def has(offset: int, data: bytes) -> list[tuple[int, int, int]]:
-        fields = []
-        for start in range(0, len(data), 4):
-            word = int.from_bytes(data[start : start + 4])
-            fields.append((bpf.LOAD_WORD, offset + start, word))
-        return fields
-
     if gateway.version == 6:
         ipv6 = bpf.LOAD_HALF, bpf.ETHERTYPE_OFFSET, ndp.ETHERTYPE_IPV6
         icmp = bpf.LOAD_BYTE, bpf.NEXT_HEADER_OFFSET, ndp.ICMPV6
         advertisement = bpf.LOAD_BYTE, bpf.ICMP_TYPE_OFFSET, ndp.ADVERTISEMENT
-        return {Sign.REPLY: [ipv6, icmp, advertisement, *has(bpf.IPV6_TARGET_OFFSET, gateway.packed)]}
-    from_gateway = has(bpf.SENDER_OFFSET, gateway.packed)
+        return {Sign.REPLY: [ipv6, icmp, advertisement, *bpf.has_octets(bpf.IPV6_TARGET_OFFSET, gateway.packed)]}
+    from_gateway = bpf.has_octets(bpf.SENDER_OFFSET, gateway.packed)
     return {
         Sign.REPLY: [*from_gateway, (bpf.LOAD_HALF, bpf.OPCODE_OFFSET, arp.REPLY)],
         Sign.BROADCAST: [*from_gateway, (bpf.LOAD_HALF, bpf.OPCODE_OFFSET, arp.REQUEST)],
-        Sign.CONFIRMED: has(bpf.TARGET_OFFSET, gateway.packed + _TAG),
+        Sign.CONFIRMED: bpf.has_octets(bpf.TARGET_OFFSET, gateway.packed + _TAG),
     }
 
 

@@ -87,6 +87,15 @@ _DROPPED: Final = Instruction(RETURN, 0, 0, DROP)
 _ACCEPTED: Final = Instruction(RETURN, 0, 0, ACCEPT)
 
 
+def has_octets(offset: int, expected: bytes) -> list[tuple[int, int, int]]:
+    """Return the checks that a frame has these octets at an offset, one for each four octets."""
+    checks = []
+    for start in range(0, len(expected), 4):
+        word = int.from_bytes(expected[start : start + 4])
+        checks.append((LOAD_WORD, offset + start, word))
+    return checks
+
+
 def restrict_to_link(program: Iterable[Instruction], index: int | None = None) -> tuple[Instruction, ...]:
     """Restrict a program to frames that came in on this link itself: on the interface with this index, or on any."""
     arrived = [Instruction(LOAD_WORD, 0, 0, PACKET_TYPE), Instruction(JUMP_EQUAL, 0, 1, OTHER_HOST), _DROPPED]

@@ -18,7 +18,6 @@ from speaker.bgp.advertising import eligibility
 from speaker.decide.buckets import ALL, BUCKETS, NONE, BucketSet
 from speaker.decide.direct_return import Shares
 from speaker.decide.plan import Change, Decision
-from speaker.decide.sharing import services_at
 from speaker.decide.world import Cluster, Service, TrafficPolicy, World
 from speaker.steering.forwarding.bgp import segment
 
@@ -147,7 +146,7 @@ class IpHistories:
             return _buckets_of(world.me, servers)
         if self._owners.get(address) == world.me:
             return ALL
-        services = services_at(address, world) if world.cluster.config.peers else ()
+        services = world.services_at(address) if world.cluster.config.peers else ()
         lasting = (service for service in services if world.me not in service.terminating_nodes)
         return ALL if any(eligibility.listed_peers(service, world.cluster, world.me) for service in lasting) else NONE
 
