@@ -15,7 +15,7 @@ PAUSE_S: Final = 5.0
 """All BGP IPs are unsettled at most this often. SETTLE_S has room for it."""
 
 
-class _State(Enum):
+class _RouteChange(Enum):
     """Whether a change of the routes has yet to be acted on.
 
     state     event                                          next state
@@ -32,7 +32,7 @@ class RouteChanges:
 
     def __init__(self, peers: PeerTable) -> None:
         self._peers = peers
-        self._state = _State.HANDLED
+        self._state = _RouteChange.HANDLED
         self._paused_until = 0.0
         self._routing: object = None
         self._watched: Collection[NodeName] = NO_NODES
@@ -43,7 +43,7 @@ class RouteChanges:
         if routing == self._routing:
             return False
         self._routing = routing
-        self._state = _State.PENDING
+        self._state = _RouteChange.PENDING
         return True
 
     def follow_hosts(self) -> None:
@@ -51,13 +51,13 @@ class RouteChanges:
         watched = self._peers.watched()
         if watched != self._watched:
             self._watched = watched
-            self._state = _State.PENDING
+            self._state = _RouteChange.PENDING
 
     def take_due(self, asked: Collection[NodeName], now: float) -> bool:
         """Return whether to unsettle the IPs now. Their new UDP flows would then visit the `asked` nodes."""
-        if self._state is _State.HANDLED or self._may_swallow_flows(asked):
+        if self._state is _RouteChange.HANDLED or self._may_swallow_flows(asked):
             return False
-        self._state = _State.HANDLED
+        self._state = _RouteChange.HANDLED
         if now < self._paused_until:
             return False
         self._paused_until = now + PAUSE_S
