@@ -13,10 +13,10 @@ from controller.decide.ipam.unusable import EXPLANATIONS
 from controller.decide.reason import Reason
 from controller.webhooks.admission import LARGEST_REVIEW
 from lbctl.commands import SUBCOMMANDS
-from metallb_py.kube.event_reasons import EVENT_REASONS
 from metallb_py.telemetry.http_listener import MAX_BUFFERED_BYTES, MAX_CONNECTIONS
 from speaker.gossip.speaker_info import MACS_MAX
 from speaker.layer2.responder.engine import MAX_INTERFACES
+from tools.release.event_reasons import EVENT_REASONS
 from tools.release.manual import REFERENCE, files
 from tools.release.product import ROOT
 
@@ -62,7 +62,7 @@ def reasons() -> Iterator[str]:
 
 
 def test_the_page_about_events_has_every_reason_that_the_source_gives() -> None:
-    """A new Event needs a row in metallb_py/kube/event_reasons.py."""
+    """A new Event needs a row in tools/release/event_reasons.py."""
     found = {one for one in reasons() if re.fullmatch(r"[A-Za-z][A-Za-z ]+[a-zA-Z]", one)} - NO_REASONS
     assert found | {condition_reason(why) for why in EXPLANATIONS if why is not Reason.OUTSIDE_NETWORKS} == {
         one.name for one in EVENT_REASONS
