@@ -6,7 +6,7 @@ import errno
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import cycle
 
 from lab.cluster.handle import Cluster
@@ -15,9 +15,12 @@ from lab.harness.connections import Connections
 from lab.harness.site import usual_owner
 from lab.harness.testbed import UDP_PORT
 from lab.harness.traffic import Protocol, Target
+from lab.network.topology import CLIENT
 from tests.cluster.steering import expose
 
 TIMEOUT_S = 5
+SOURCES = [f"192.168.20.{host}" for host in range(101, 250, 23)]
+"""A UDP flow's bucket follows from its source IP, so it takes several to reach every node's share."""
 RESET = os.strerror(errno.ECONNRESET)
 RESETS_MAX = 2
 """For each HTTP target and rollout. Its IP moves away and back, and each move resets a request that is under way."""
@@ -44,11 +47,20 @@ def expose_echo_on_each_node(cluster: Cluster) -> list[Target]:
 
 
 @contextmanager
+def _client_ips(cluster: Cluster) -> Iterator[None]:
+    with ExitStack() as added:
+        for source in SOURCES:
+            cluster.ip(CLIENT, f"address add {source}/32 dev eth0")
+            added.callback(cluster.ip, CLIENT, f"address delete {source}/32 dev eth0")
+        yield
+
+
+@contextmanager
 def fails_no_new_connection(
     cluster: Cluster, targets: list[Target], step: str, aftermath_s: float = AFTERMATH_S
 ) -> Iterator[None]:
-    with Client(cluster.topology) as client:
-        client.start(*targets, every_s=0.05, limit_s=TIMEOUT_S)
+    with _client_ips(cluster), Client(cluster.topology) as client:
+        client.start(*targets, every_s=0.05, limit_s=TIMEOUT_S, sources=SOURCES)
         client.wait_until_steady()
         with Connections(cluster.topology, targets, open_s=TIMEOUT_S) as held:
             held.confirm()

@@ -66,7 +66,7 @@ class LapNodes:
         With `asks_all`, any node may have UDP flows.
         `router_waits` says that a router would keep sending to a silent node, so that resetting its connections gains nothing.
         """
-        reached = sorted(tunnel.open_to)
+        reached = sorted(node for node in tunnel.open_to if not _has_rings(node, cluster))
         doubted = [node for node in reached if self._is_in_doubt(node, tunnel)]
         self._doubted_at = {node: self._doubted_at.get(node, now) for node in doubted if not cut_off}
         without_speaker = [node for node in self._doubted_at if node not in self._peers.members]
@@ -99,6 +99,12 @@ class LapNodes:
         health = cluster.last_health(node)
         is_unreliable = health is not None and UNRELIABLE_LINK in health.faults
         return not (is_unreliable or _may_drop(node, cluster) or self._peers.is_shutting_down(node))
+
+
+def _has_rings(node: NodeName, cluster: Cluster) -> bool:
+    """Return whether a node has been rolled back to 0.15.0. Its rules lose our packets, which tests would show too late."""
+    health = cluster.last_health(node)
+    return health is not None and health.steering_facts is not None and health.steering_facts.has_rings
 
 
 def _may_drop(node: NodeName, cluster: Cluster) -> bool:

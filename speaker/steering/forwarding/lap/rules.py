@@ -33,7 +33,8 @@ KINDS: Final = {  # The family inet has no `dup`.
     version: Kind(syntax.ip, 17475, RULES_LEASE_S, "type filter hook input priority -20", NAME)
     for version, syntax in SYNTAX.items()
 }
-SHORT_LEASE_S: Final = 10
+SHORT_LEASE_S: Final = 5
+"""It outlasts the detection of a crash, but not two steps of a rollout, after which a node of the list may have other rules."""
 HEARD_S: Final = 3
 """Once a speaker has been gone for SHORT_LEASE_S, new flows go only to the nodes whose tests have arrived within this time."""
 STEPS_PER_S: Final = 8_000
@@ -206,6 +207,8 @@ def _answering(syntax: Syntax) -> _Chains:
             "goto refuse",
         ],
         "refuse": [
+            # After a rollback, 0.15.0 redirects each question to another interface. A further one would be one too many.
+            f'{UDP} iifname != "{DEVICE}" {syntax.as_message(Message.KEEP)} goto pass',
             f"{syntax.ttl} {Message.HINT} goto not-there",
             f"{syntax.ttl} {Message.ASK} {syntax.as_message(Message.MISSED)} goto pass",
             f"{SYN} drop",  # This is the copy.

@@ -39,6 +39,11 @@ def test_only_the_nodes_that_the_tunnel_reaches_are_asked():
     assert hub.nodes.wake_at == math.inf
 
 
+def test_a_node_that_has_been_rolled_back_to_the_rings_gets_nothing_even_before_it_misses_a_test():
+    hub = Hub(b=NodeHealth(steering_facts=SteeringFacts(has_rings=True)))
+    assert hub.order() == Order(("a", "c"), ("a", "c"), *[frozenset("ac")] * 3)
+
+
 def test_in_layer_2_new_udp_flows_visit_only_the_nodes_that_drain_or_cannot_say():
     order = Hub(a_table(members="ab", answering="c"), b=DRAINING).order(asks_all=False)
     assert order.udp == ("b", "c")
