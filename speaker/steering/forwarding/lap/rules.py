@@ -34,7 +34,7 @@ KINDS: Final = {  # The family inet has no `dup`.
     for version, syntax in SYNTAX.items()
 }
 SHORT_LEASE_S: Final = 5
-"""It outlasts the detection of a crash, but not two steps of a rollout, after which a node of the list may have other rules."""
+"""It outlasts the usual detection of a crash, but not two steps of a rollback, which change the rules of another node."""
 HEARD_S: Final = 3
 """Once a speaker has been gone for SHORT_LEASE_S, new flows go only to the nodes whose tests have arrived within this time."""
 STEPS_PER_S: Final = 8_000
