@@ -2,7 +2,7 @@
 
 Each node is a network namespace with the real tunnel and rules, but without a speaker. An IP moves from the node that is asked
 last to the first, which gets the whole flood. All nodes share this host's CPUs, so a packet's time is the sum of all nodes'
-work and of the sender's. A host that cannot keep up sends less, and the table has the rates that it reached.
+work and of the sender's. A host whose cores cannot keep up sends less, and the table has the rates that it reached.
 It exits with 1 if a new connection fails, or a moved one breaks.
 """
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from typing import Final
@@ -51,7 +54,15 @@ def batches(rates: Sequence[tuple[Iterator[bytes], int]], seconds: int) -> list[
 
 
 def send(wire: socket.socket, flood: Sequence[list[bytes]]) -> float:
-    """Send the batches for as long as they should take. Return the part of them that this host has managed in that time."""
+    """Send the batches from all cores, for as long as they should take. Return the part that this host has managed."""
+    cores = os.process_cpu_count() or 1
+    parts = [[batch[core::cores] for batch in flood] for core in range(cores)]
+    with ThreadPoolExecutor(cores) as threads:
+        sent = sum(threads.map(partial(_send_in_time, wire), parts))
+    return sent / sum(map(len, flood))
+
+
+def _send_in_time(wire: socket.socket, flood: Sequence[list[bytes]]) -> int:
     began_at = time.monotonic()
     ends_at = began_at + len(flood) / BATCHES_PER_S
     sent = 0
@@ -62,4 +73,4 @@ def send(wire: socket.socket, flood: Sequence[list[bytes]]) -> float:
                 break
             wire.send(frame)
             sent += 1
-    return sent / sum(map(len, flood))
+    return sent
