@@ -16,6 +16,7 @@ from lab.network.setns import inside
 from lab.network.topology import CLIENT
 from lab.waiting import wait_for
 from speaker.decide.direct_return import DIRECT_RETURN
+from speaker.steering.forwarding.lap.ips import SETTLE_S
 from tests.cluster.filtered_site import (
     AFTERMATH_S,
     ON_LINK,
@@ -28,7 +29,7 @@ from tests.cluster.filtered_site import (
     roll_out,
 )
 from tests.cluster.gateways import change_default_routes
-from tests.support.marks import long
+from tests.support.marks import LONG, long
 
 CLOSED_PORTS = range(100, 110)
 IDLE_S = 10
@@ -150,8 +151,12 @@ def test_route_failover_sends_no_foreign_frame(empty_cluster, switch):
 def test_with_plain_bgp_maintenance_and_a_rollout_break_nothing(empty_cluster, switch):
     site = PlainBgpSite(empty_cluster, switch)
     site.install()
+    if LONG:
+        time.sleep(SETTLE_S)  # New UDP flows then stay where they arrive, until the speakers see a change.
     maintain(site)
-    roll_out(site, names=("local", "cluster"))  # The only Pod's route goes with its speaker.
+    if LONG:
+        time.sleep(SETTLE_S)
+    roll_out(site, names=site.shared)  # The only Pod's route goes with its speaker.
     site.remove()
     assert site.faults == []
 
